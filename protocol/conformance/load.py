@@ -67,11 +67,11 @@ class Load:
     async def _let_it_last(self) -> None:
         await asyncio.sleep(self._random.uniform(*FAULT_S))
 
-    async def _harm_node(self, harm: Callable[[str], None], mend: Callable[[str], None]) -> None:
+    async def _inject_node_fault(self, inject: Callable[[str], None], fix: Callable[[str], None]) -> None:
         host = self._random.choice(self._nodes.hosts)
-        harm(host)
+        inject(host)
         await self._let_it_last()
-        mend(host)
+        fix(host)
 
     async def _kill_process(self, slot: int) -> None:
         driver, answer = self._processes[slot]
@@ -103,9 +103,9 @@ class Load:
         # Neighbouring slots have different languages.
         first = self._random.randrange(PROCESSES - 1)
         faults: dict[str, Callable[[], Awaitable[None]]] = {
-            "killed node": partial(self._harm_node, nodes.kill, nodes.start),
-            "frozen node": partial(self._harm_node, nodes.freeze, nodes.heal),
-            "isolated node": partial(self._harm_node, nodes.isolate, nodes.heal),
+            "killed node": partial(self._inject_node_fault, nodes.kill, nodes.start),
+            "frozen node": partial(self._inject_node_fault, nodes.freeze, nodes.heal),
+            "isolated node": partial(self._inject_node_fault, nodes.isolate, nodes.heal),
             "restarted node": partial(nodes.restart, self._random.choice(nodes.hosts)),
             "killed process": partial(self._kill_process, self._random.randrange(PROCESSES)),
             "frozen processes": partial(self._freeze_processes, [first, first + 1]),

@@ -39,7 +39,7 @@ OWN_CLUSTERS: dict[str, dict[str, Any]] = {
     "secure": {"size": 1, "access": True, "tls": True},
 }
 # These commands of a driver get the scenario's queue by default.
-QUEUE_VERBS = ("send", "result", "cancel", "signal")
+QUEUE_VERBS = ("send", "result", "events", "cancel", "signal")
 
 
 async def group_apart_from(queue: str, nodes: Cluster) -> tuple[str, tuple[str, ...]]:

@@ -157,7 +157,7 @@ class Trial:
         after: dict[str, str] = {}
         while True:
             page = await self._nodes.do("cache/list", prefix=f"{{{QUEUE}}}:job:", **after)
-            ended += sum(not item["key"].endswith(":traceback") for item in page["items"])
+            ended += len(page["items"])
             if "next" not in page:
                 break
             after = {"after": page["next"]}

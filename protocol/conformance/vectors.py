@@ -13,6 +13,7 @@ import signal
 import time
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
@@ -25,20 +26,23 @@ PAYMENT = {"id": 2**53 + 1, "rate": 0.9856906946328695, "cards": [{"brand": "vis
 OLDER = {**PAYMENT, "debug": "removed", "cards": [{"brand": "visa", "expires": 2030}]}
 VARIABLES = {"hour": HOUR_MS, "payment": PAYMENT, "older": OLDER}
 POLICY = {"max_deliveries": 3, "back_off": {"fixed_ms": HOUR_MS}, "visibility_ms": HOUR_MS}
-NO_MARKS = {"handled": False, "abandoned": False, "ignored": False}
+NO_MARKS = {"handled": False, "abandoned": False, "ignored": False, "early": False}
 # Some workers store these steps to check their own replays.
 PRIVATE_PREFIX = "trine:after:"
 
 
 @dataclass
 class Vector:
-    """A job with these `acts` and the `given` steps has to run the functions in `runs`, change the steps in `stores`, and end with `report`."""
+    """A job with `acts`, the `given` steps and the `emitted` events. The other fields say what a worker has to do with it."""
 
     name: str
     acts: list[Fields] = field(default_factory=list)
     given: Steps = field(default_factory=dict)
+    emitted: list[Fields] = field(default_factory=list)
     runs: list[str] = field(default_factory=list)
     stores: Steps = field(default_factory=dict)
+    emits: list[Fields] = field(default_factory=list)
+    sends: Fields = field(default_factory=lambda: {"items": 0})
     report: Fields = field(default_factory=dict)
 
 
@@ -49,11 +53,18 @@ def parse(written: Scenario) -> Vector:
         match verb := line.word():
             case "task":
                 while line.words:
-                    vector.acts.append(complete(line.value()))
+                    vector.acts += complete([line.value()])
             case "given" | "stores":
                 kind, name, state = line.word(), line.word(), line.word()
                 steps = vector.given if verb == "given" else vector.stores
-                steps[kind, name] = {"state": state, **NO_MARKS, **line.fields()}
+                for step in repeated({"name": name, "state": state, **NO_MARKS, **line.fields()}):
+                    steps[kind, step["name"]] = step
+            case "emitted":
+                vector.emitted.append(line.fields())
+            case "emits":
+                vector.emits += repeated({"restart": False, **line.fields()})
+            case "sends":
+                vector.sends = {"detached": False, **line.fields()}
             case "runs":
                 vector.runs = sorted(line.words)
                 line.words = []
@@ -66,14 +77,34 @@ def parse(written: Scenario) -> Vector:
     return vector
 
 
+def repeated(part: Any) -> list[Any]:
+    """The copies for which a part with `times` stands."""
+    if not isinstance(part, dict) or "times" not in part:
+        return [part]
+    copy = {name: inner for name, inner in part.items() if name != "times"}
+    return [copy | {"name": f"{copy['name']}{number}"} if "name" in copy else copy for number in range(1, part["times"] + 1)]
+
+
 def complete(part: Any) -> Any:
     """Turns the short forms in an act into what the drivers take."""
     if isinstance(part, list):
-        return [complete(item) for item in part]
+        return [complete(copy) for item in part for copy in repeated(item)]
     if not isinstance(part, dict):
         return part
     additions: dict[str, Fields] = {"run": {"do": "step"}, "call": {"queue": "unserved", "task": "echo", "arg": 0}}
     return {name: complete(inner) for name, inner in part.items()} | additions.get(part.get("do", ""), {})
+
+
+def with_maps(part: Any, queue: str) -> Any:
+    """Gives each `map` among the acts its queue, and the numbers from 0 as its items."""
+    if isinstance(part, list):
+        return [with_maps(item, queue) for item in part]
+    if not isinstance(part, dict):
+        return part
+    if part.get("do") == "map":
+        named = {name: inner for name, inner in part.items() if name != "items"}
+        return named | {"queue": queue, "task": "echo", "args": list(range(part["items"]))}
+    return {name: with_maps(inner, queue) for name, inner in part.items()}
 
 
 async def has_reported(vector: Vector, job: Job) -> bool:
@@ -87,12 +118,17 @@ async def differences(vector: Vector, job: Job, events: list[Fields]) -> list[st
     """What the worker has done otherwise than the vector says. A job that is acknowledged has no steps left to compare."""
     report = await job.report()
     runs = sorted(event["name"] for event in events if matches({"event": "step", "label": vector.name}, event))
+    emits = await job.added_events()
     stored = {} if report["report"] == "ack" else await job.changed_steps()
     compared: list[tuple[str, object, object]] = [("runs", vector.runs, runs), ("reports", vector.report, report)]
+    compared.append(("sends", vector.sends, await job.maps.ready_items()))
+    # Only the first event that differs is shown.
+    differing = [(f"emits as event {number}", due, seen) for number, (due, seen) in enumerate(zip_longest(vector.emits, emits), 1) if not matches(due, seen)]
+    compared += differing[:1]
     for kind, name in sorted({*vector.stores, *stored}):
         if not name.startswith(PRIVATE_PREFIX):
             compared.append((f"stores {kind} {name}", vector.stores.get((kind, name)), stored.get((kind, name))))
-    return [f"{what}: {due} is due, but there is {json.dumps(seen)}" for what, due, seen in compared if not matches(due, seen)]
+    return [f"{what}: {due} is due, but there is {json.dumps(seen):.2000}" for what, due, seen in compared if not matches(due, seen)]
 
 
 async def passes(language: str, program: Path, written: list[Scenario], nodes: Cluster) -> bool:
@@ -100,9 +136,9 @@ async def passes(language: str, program: Path, written: list[Scenario], nodes: C
     queue = f"steps-{language}"
     vectors = [parse(vector) for vector in written if vector.applies_to(language)]
     await nodes.do("queue/declare", queue=queue, policy=POLICY)
-    jobs = [Job(nodes, queue) for _ in vectors]
+    jobs = [Job(nodes, queue, f"{queue}-items-{number}") for number in range(len(vectors))]
     for vector, job in zip(vectors, jobs):
-        await job.prepare({"label": vector.name, "acts": vector.acts}, vector.given)
+        await job.prepare({"label": vector.name, "acts": with_maps(vector.acts, job.maps.queue)}, vector.given, vector.emitted)
     for job in jobs:
         await job.give_back()
 

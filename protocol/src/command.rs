@@ -66,6 +66,8 @@ impl Request {
     pub fn wait_ms(&self) -> u32 {
         match self {
             Self::ShowJob(show) => show.wait_ms,
+            Self::ReadJobValue(read) => read.wait_ms,
+            Self::ReadEvents(read) => read.wait_ms,
             Self::WatchKey(watch) => watch.wait_ms,
             Self::WatchPrefix(watch) => watch.wait_ms,
             _ => self.dequeue().map_or(0, |dequeue| dequeue.wait_ms),
@@ -430,6 +432,12 @@ commands! {
         0x0260 SetRetention: queue -> RetentionSet, InSession, level 6;
         0x0261 EraseHistory: queue -> HistoryErased, InSession, level 6;
         0x0262 ReportAttempts: queue -> AttemptsReported, InSession, level 6;
+        0x0270 ResumeSteps: queue -> StepsResumed, Freely, level 7;
+        0x0271 BeginCall: queue -> CallBegun, Freely, level 7;
+        0x0272 SaveProgress: queue -> ProgressSaved, Freely, level 7;
+        0x0273 EmitEvents: queue -> EventsEmitted, InSession, level 7;
+        0x0278 OpenMap: queue -> MapOpened, Freely, level 7;
+        0x0279 FinishItems: queue -> ItemsFinished, InSession, level 7;
     }
     // The same for locks.
     Lock by Log {
@@ -490,6 +498,9 @@ commands! {
         0x025c ListFeeds: queue -> Feeds, Freely, level 6;
         0x0263 ShowRetention: queue -> Retention, Freely, level 6;
         0x0264 ShowTasks: queue -> TasksShown, Freely, level 6;
+        0x0274 ReadJobValue: queue -> JobValueRead, Freely, level 7;
+        0x0275 ReadEvents: queue -> EventsRead, Freely, level 7;
+        0x027a ShowChildren: queue -> ChildrenShown, Freely, level 7;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;
@@ -548,6 +559,8 @@ commands! {
         0x0266 ShowJobRecord: queue -> JobRecordShown, Freely, level 6;
         0x0267 AnnounceWorker: queue -> WorkerAnnounced, Freely, level 1;
         0x0268 ListWorkers: queue -> Workers, Freely, level 1;
+        0x0276 CallJob: queue -> JobCalled, Freely, level 6;
+        0x0277 MapJobs: queue -> JobsMapped, Freely, level 7;
     }
     Connection by Connection {
         0x0211 Subscribe: queue -> Subscribed, Never, level 1;

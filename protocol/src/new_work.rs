@@ -93,6 +93,9 @@ pub fn required_tokens(request: &Request) -> Vec<u64> {
         }
         Request::EnqueueBatch(batch) => batch.if_delivery.as_ref(),
         Request::Publish(Publish { batch, .. }) => batch.if_delivery.as_ref(),
+        Request::BeginCall(call) => {
+            return [call.receipt.token].into_iter().chain(grants[0].map(|grant| grant.token)).collect();
+        }
         Request::WriteKey(write) => write.if_delivery.as_ref(),
         Request::WriteKeys(keys) => {
             grants.extend(keys.writes.iter().map(|write| write.if_token()));

@@ -119,6 +119,8 @@ pub enum Growth {
     Message,
     /// Anything else, such as a value or a declaration.
     Other,
+    /// The data of a job that has begun.
+    JobData,
 }
 
 /// The deliveries that a request ends.

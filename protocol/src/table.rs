@@ -201,6 +201,7 @@ macro_rules! settings {
                 match self.clone() {
                     $(Self::$case(value) => settings!(@of $home, policy, limits).$field = value.into(),)*
                     Self::Weight(_) | Self::DeadTo(_) | Self::Attribute(_) | Self::NoAttribute(_) => {}
+                    Self::EventsTo(_) | Self::Events(_) => {}
                 }
             }
 

@@ -325,3 +325,25 @@ async fn peek_and_purge_tell_scheduled_messages_from_retrying_ones() {
         assert_eq!(node.ok("queue count mail").await, left);
     }
 }
+
+#[tokio::test]
+async fn the_children_of_a_join_are_listed_explained_and_cancelled_with_it() {
+    let node = Real::start().await;
+    node.ok("queue declare q").await;
+    node.ok("queue set q --events-to ends --events cancelled").await;
+    assert!(node.ok("queue show q").await.contains("ends (cancelled)"));
+    let join = node.ok("queue join q sum a b").await;
+    node.pull("q").await;
+    let listed = node.ok(&format!("queue children q {join}")).await;
+    assert!(listed.contains("2 children: 0 done, 2 unfinished") && listed.contains("\n  0: job"), "{listed}");
+    let explained = node.ok(&format!("queue explain q --message {join}")).await;
+    assert!(explained.contains("it is held up by job") && explained.contains("running"), "{explained}");
+    assert_eq!(node.ok(&format!("queue cancel q {join} --dry-run")).await, "would cancel the job and 2 jobs below it");
+
+    node.ok("queue join q sum c --detached").await;
+    node.ok(&format!("queue cancel q {join}")).await;
+    for _ in 0..3 {
+        assert!(node.ok("queue pull ends --wait 20s --ack").await.contains(r#""state":"cancelled""#));
+    }
+    assert_eq!(node.ok("queue pull q --ack").await, "c");
+}

@@ -23,6 +23,7 @@ use crate::support::fake::Fake;
 
 mod bulk;
 mod deletions;
+mod events;
 mod generated;
 mod holders;
 mod init;

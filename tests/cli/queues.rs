@@ -142,8 +142,8 @@ async fn queues_are_listed_shown_looked_into_and_explained() {
     let explained = node.trine("queue explain orders --json").await.json();
     assert_eq!(explained["summary"], "the queue is paused");
     assert!(node.trine("queue explain orders --message 7").await.text().starts_with("the queue is paused\n"));
-    let Some(Request::ExplainQueue(explain)) = node.fake.last_asked() else { panic!("no explain") };
-    assert_eq!(explain.about, About::Message(7));
+    let is_about_it = |asked: &Request| matches!(asked, Request::ExplainQueue(it) if it.about == About::Message(7));
+    node.fake.change(|world| assert!(world.asked.iter().any(is_about_it)));
 }
 
 #[tokio::test]

@@ -47,8 +47,8 @@ async fn a_topic_refuses_exactly_the_requests_that_do_not_apply_to_it() {
         }
     }
     // These answer for each receipt, id or message by itself.
-    use Command::{AckBatch, AckMany, EnqueueBatch, GiveBack, ReportAttempts, Retime};
-    let of_lists = [AckBatch, AckMany, EnqueueBatch, GiveBack, ReportAttempts, Retime];
+    use Command::{AckBatch, AckMany, EnqueueBatch, FinishItems, GiveBack, ReportAttempts, Retime};
+    let of_lists = [AckBatch, AckMany, EnqueueBatch, FinishItems, GiveBack, ReportAttempts, Retime];
     // This only prepares a declaration, which the topic then refuses.
     accepted.remove(&Command::Repartition);
     assert!(accepted.is_subset(&of_lists.into()), "{accepted:?}");

@@ -19,7 +19,7 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::new_work::NewWork;
 use trine_protocol::operations::{Call, probe};
 use trine_protocol::placement::partition;
-use trine_protocol::queue::{Feed, Feeds, QueueNames, ShowJob, WhichJob};
+use trine_protocol::queue::{Feed, Feeds, JobCalled, QueueNames, ShowJob, WhichJob};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 use trine_replica::Roster;
 use trine_replica::claim::Won;
@@ -31,6 +31,7 @@ use trine_settings::Anonymous;
 
 use super::account::{Account, Counted, Resource};
 use super::caller::{Admission, Caller};
+use super::calls::Calls;
 use super::file::Mode;
 use super::listing::{self, is_listing};
 use super::{Access, Rules, composed, troubles};
@@ -141,8 +142,19 @@ impl Client {
 
     /// Whether the client may read the record that has the result of this job.
     fn may_read_result(&self, gateway: &impl Gateway, show: &ShowJob) -> bool {
-        let (WhichJob::Id(id), Ok(ring)) = (&show.job, self.access.ring(gateway.group_count())) else { return false };
+        let (WhichJob::Id(id), Ok(ring)) = (&show.job, gateway.ring()) else { return false };
         self.access.allows(&self.admission.caller, &[Need::On(Action::CacheRead, &ring.record_key(&show.queue, *id))])
+    }
+
+    /// What a job puts out is as private as its result. So a client that is not its consumer needs the permission for that.
+    fn permit_job_data(&self, gateway: &impl Gateway, request: &Request) -> Result<(), Error> {
+        let (queue, id) = match request {
+            Request::ReadEvents(read) if !read.as_consumer => (&read.queue, read.id),
+            Request::ReadJobValue(read) if !read.is_of_consumer() => (&read.queue, read.id),
+            _ => return Ok(()),
+        };
+        let key = gateway.ring()?.record_key(queue, id);
+        self.permit(&[Need::On(Action::CacheRead, &key)])
     }
 
     /// Leaves only the kind and the count of each source that the client may not look at.
@@ -236,6 +248,7 @@ impl Client {
         let changes = request.effect().waits.then(|| self.access.changes());
         let needs = self.needs(&request);
         self.permit(&needs)?;
+        self.permit_job_data(gateway, &request)?;
         if needs.iter().any(is_administration) && request.command() != Command::BackupRead {
             self.access.note_administration(&self.admission.caller, &request, &needs);
         }
@@ -288,6 +301,7 @@ impl Client {
                 Ok(()) = changes.changed() => {
                     self.admission.check(&self.access.rules())?;
                     self.permit(&self.needs(&asked))?;
+                    self.permit_job_data(gateway, &asked)?;
                 }
                 () = &mut waits, if counted.is_some() => counted = None,
             }
@@ -343,6 +357,22 @@ impl<G: Gateway> Authorizer<G> {
         node.answer(request).await
     }
 
+    async fn call_job(&self, request: Request, options: CallOptions) -> Result<Response, Error> {
+        // The step must not be stored if its job may not be sent.
+        request.check()?;
+        self.permit(&request.needs())?;
+        let calls = Calls {
+            node: &AsClient(self, &CallOptions { session: None, ..options }),
+            ring: &*self.gateway.ring()?,
+            level: self.gateway.level(),
+        };
+        match request {
+            Request::CallJob(call) => Ok(Response::CallJob(JobCalled::new(calls.call_job(call).await?))),
+            Request::MapJobs(map) => calls.map_jobs(map).await.map(Response::MapJobs),
+            other => calls.node.call(other).await,
+        }
+    }
+
     async fn find_jobs(&self, request: Request, mut options: CallOptions) -> Result<Response, Error> {
         request.check()?;
         self.permit(&request.needs())?;
@@ -355,7 +385,7 @@ impl<G: Gateway> Authorizer<G> {
         let finder = super::jobs::Finder {
             node: &WithOptions(&self.gateway, &options),
             inquire: &|question| self.gateway.inquire(question),
-            ring: trine_protocol::placement::Ring::new(self.gateway.group_count())?,
+            ring: self.gateway.ring()?.into_owned(),
             granted: self.client_permissions().granted,
         };
         finder.answer(request, options.deadline).await
@@ -411,6 +441,9 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         // Boxed, so that the future of a plain request stays as small as it is without a file.
         let checked: BoxFuture<'_, _> = match &self.client {
             _ if super::jobs::is_about_jobs(&request) => Box::pin(self.find_jobs(request, options)),
+            _ if matches!(request.command(), Command::CallJob | Command::MapJobs) => {
+                Box::pin(self.call_job(request, options))
+            }
             _ if composed::is_composed(&request) => Box::pin(self.compose(request, options)),
             Some(client) if !client.passes_directly(&request) => Box::pin(client.call(&self.gateway, request, options)),
             _ => return Either::Left(self.gateway.call(request, options)),

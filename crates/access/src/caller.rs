@@ -1,7 +1,7 @@
 //! Authenticates a client, and authorizes its requests by the access file.
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -13,7 +13,6 @@ use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::cluster::RefusalsListed;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::is_probing;
-use trine_protocol::placement::Ring;
 use trine_protocol::saved::{compared, visible};
 use trine_protocol::{Error, ErrorCode, Reason, Request};
 use trine_replica::session_id::Owner;
@@ -122,17 +121,11 @@ pub struct Access {
     complaint: Mutex<Option<String>>,
     listed: Listed,
     accounts: Accounts,
-    ring: OnceLock<Result<Ring, Error>>,
     pub(super) fill_leases: FillLeases,
     pub(super) refusals: Arc<Refusals>,
 }
 
 impl Access {
-    /// The ring of the cluster, whose number of groups never changes.
-    pub(super) fn ring(&self, groups: u32) -> Result<&Ring, &Error> {
-        self.ring.get_or_init(|| Ring::new(groups)).as_ref()
-    }
-
     /// Reads the file.
     ///
     /// # Errors
@@ -174,7 +167,6 @@ impl Access {
             complaint: Mutex::default(),
             listed,
             accounts: Accounts::default(),
-            ring: OnceLock::new(),
             fill_leases: FillLeases::default(),
             refusals,
         }

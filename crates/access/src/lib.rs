@@ -32,12 +32,14 @@
 mod account;
 mod authorizer;
 mod caller;
+mod calls;
 mod composed;
 mod file;
 mod fill_leases;
 mod jobs;
 mod keys;
 mod listing;
+mod maps;
 mod permission;
 mod ranking;
 mod refusals;

@@ -20,6 +20,7 @@ pub mod request_memory;
 pub mod test_clock;
 pub mod vitals;
 
+use std::borrow::Cow;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +32,7 @@ use trine_primitives::ledger::Payer;
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::handshake::offers::Greeting;
 use trine_protocol::needs::Need;
+use trine_protocol::placement::Ring;
 use trine_protocol::{Error, Request, Response};
 use trine_replica::Roster;
 use trine_replica::claim::Won;
@@ -209,6 +211,14 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// The number of the cluster's groups.
     fn group_count(&self) -> u32 {
         self.status().groups.len() as u32
+    }
+
+    /// The placement of names in those groups.
+    ///
+    /// # Errors
+    /// Those of [`Ring::new`].
+    fn ring(&self) -> Result<Cow<'_, Ring>, Error> {
+        Ring::new(self.group_count()).map(Cow::Owned)
     }
     /// The cluster's feature level, as far as this node knows.
     fn level(&self) -> u32 {

@@ -176,6 +176,10 @@ bugs! {
         JoinFiresBeforeAllAreSent,
         /// A write that depends on a delivery is executed although the job was cancelled.
         CancelledJobWrites,
+        /// A worker that has lost its job can still emit events and save progress.
+        StaleWorkerEmits,
+        /// A cancel stops only the called jobs in the group of their caller.
+        CancelStaysInItsGroup,
         /// A tenant that enters a lane goes before those that wait, so a stream of new tenants starves them.
         NewTenantsGoFirst,
         /// A delivery that is given back has used the rate.

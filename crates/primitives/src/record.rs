@@ -11,8 +11,8 @@ use trine_protocol::codec;
 pub mod prefix {
     /// The replica's own: members of the bus, counters.
     pub const META: u8 = b'a';
-    /// What lives in the body files: a message body that compaction overtook, a large value of the cache, a slab of
-    /// the cache's cells.
+    /// What lives in the body files: a message body that compaction overtook, a value of a job, a large value of
+    /// the cache, a slab of the cache's cells.
     pub const BODY: u8 = b'b';
     /// A key of the cache's main memory, with its owner.
     pub const CACHE: u8 = b'c';
@@ -26,10 +26,22 @@ pub mod prefix {
     pub const SESSION: u8 = b's';
 }
 
-/// The first id of a body that is a large value of the cache. The ids of messages are below it.
+/// The first id of a body that is a value of a job. The ids of messages are below it.
+pub const JOB_VALUE_FIRST: u64 = 0b01 << 62;
+/// The first id of a body that is a large value of the cache.
 pub const BLOB_FIRST: u64 = 0b10 << 62;
 /// The first id of a body that is a slab of the cache's cells.
 pub const SLAB_FIRST: u64 = 0b11 << 62;
+
+/// The id of the body that has a value of a job.
+pub fn job_value_id(number: u64) -> u64 {
+    JOB_VALUE_FIRST | number
+}
+
+/// The number of the job's value that the body with this id has, if it has one.
+pub fn job_value_of(id: u64) -> Option<u64> {
+    (JOB_VALUE_FIRST..BLOB_FIRST).contains(&id).then(|| id - JOB_VALUE_FIRST)
+}
 
 /// The id of the body that has a large value of the cache.
 pub fn blob_id(number: u64) -> u64 {

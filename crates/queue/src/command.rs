@@ -215,6 +215,7 @@ impl Command {
             }
             Self::AckMany(ack) => (&ack.queue, ack.receipts.as_slice().into()),
             Self::AckBatch(ack) => (&ack.queue, ack.receipts.as_slice().into()),
+            Self::FinishItems(finish) => (&finish.queue, finish.receipts.as_slice().into()),
             Self::AckAndDequeue(step) => (&step.ack.queue, step.ack.receipts.as_slice().into()),
             Self::Nack(nack) => (&nack.queue, slice::from_ref(&nack.receipt).into()),
             Self::Snooze(snooze) => (&snooze.queue, slice::from_ref(&snooze.receipt).into()),

@@ -12,7 +12,17 @@
 //! - No derived index depends on the rules, so nothing has to be rebuilt when a group reaches a new level.
 
 use trine_primitives::level;
+use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
+use trine_protocol::queue::STEPS_BYTES_OF_LEVEL_6;
 use trine_protocol::{Error, Reason};
+
+/// The limits on the steps of one job.
+pub(crate) struct StepLimits {
+    pub(crate) count: usize,
+    pub(crate) bytes: usize,
+    pub(crate) value_bytes: usize,
+    pub(crate) signal_bytes: usize,
+}
 
 /// The rules for the entries of a group at one feature level. Each field says what happens if it is true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +104,14 @@ pub struct Rules {
     pub(crate) begun_jobs_can_finish: bool,
     /// To run a job now ends its sleeps only if it waits for them, and not if it backs off.
     pub(crate) retry_keeps_sleeps: bool,
+    /// Large values of steps are on disk, a job may have more of them, and a report leaves its traceback with the job.
+    pub(crate) keeps_job_data: bool,
+    /// A job that leaves its queue undone takes its calls and its members with it, unless they are detached.
+    pub(crate) cancels_children: bool,
 
     // Dead messages.
+    /// A dead join stays in its queue, and a dead-letter queue gets a copy of it.
+    pub(crate) copies_dead_joins: bool,
     /// A redrive restarts the age of a message.
     pub(crate) redrive_restarts_age: bool,
     /// A redrive leaves a join dead if a member that it needs is gone.
@@ -219,6 +235,23 @@ impl Rules {
             closes_next_id: from_level_7,
             packs_dedup_ids: from_level_7,
             settings_keep_holds: from_level_7,
+            keeps_job_data: from_level_7,
+            cancels_children: from_level_7,
+            copies_dead_joins: from_level_7,
+        }
+    }
+
+    pub(crate) const fn step_limits(&self) -> StepLimits {
+        if self.keeps_job_data {
+            StepLimits {
+                count: STEPS_MAX,
+                bytes: STEPS_BYTES_MAX,
+                value_bytes: VALUE_BYTES_MAX,
+                signal_bytes: SIGNALS_BYTES_MAX,
+            }
+        } else {
+            let bytes = STEPS_BYTES_OF_LEVEL_6;
+            StepLimits { count: 1_000, bytes, value_bytes: bytes, signal_bytes: bytes / 4 }
         }
     }
 

@@ -26,6 +26,8 @@ pub(crate) enum WithoutBodies {
     /// The result of a query of a transfer, and the messages whose contents it needs.
     Transfer(Vec<u8>, Vec<Index>),
     Searched(Box<queue::Scan>),
+    /// An answer with values of a job.
+    Values(queue::Unread),
 }
 
 /// The messages that a command has delivered.
@@ -39,7 +41,7 @@ pub(crate) struct Delivered {
 impl WithoutBodies {
     /// Builds the response. A message without a body is left out: a repeated dequeue returns its stored result, which
     /// may name messages that were acknowledged since.
-    pub(crate) fn with_bodies(self, content_of: &dyn Fn(Index) -> Option<Content>) -> Response {
+    pub(crate) fn with_bodies(self, content_of: &dyn Fn(Index) -> Option<Content>) -> Result<Response, Error> {
         // The header with a job's steps is internal, so clients do not see it.
         let visible_content = |id| {
             let mut content = content_of(id)?;
@@ -56,15 +58,16 @@ impl WithoutBodies {
             Self::Delivered(delivered) => delivered,
             Self::Peeked(Peeked { messages, more }) => {
                 let messages = messages.into_iter().filter_map(filled).collect();
-                return Response::Peek(Peeked { messages, more });
+                return Ok(Response::Peek(Peeked { messages, more }));
             }
             Self::Transfer(result, ids) => {
                 let content =
                     |id| visible_content(id).map(|Content { body, headers }| MessageContent { id, body, headers });
                 let contents = ids.into_iter().filter_map(content).collect();
-                return Response::ReadTransfer(TransferRead { result: result.into(), contents });
+                return Ok(Response::ReadTransfer(TransferRead { result: result.into(), contents }));
             }
-            Self::Searched(scan) => return Response::SearchMessages(scan.finish(&filled)),
+            Self::Searched(scan) => return Ok(Response::SearchMessages(scan.finish(&filled))),
+            Self::Values(unread) => return unread.finish(&|id| Some(content_of(id)?.body)),
         };
         if let Some(deliveries) = deliveries_of(&mut response) {
             deliveries.reserve_exact(messages.len());
@@ -77,7 +80,7 @@ impl WithoutBodies {
                 deliveries.push(Delivery { id, token, deliveries: count, body, attributes, terms });
             }
         }
-        *response
+        Ok(*response)
     }
 }
 

@@ -96,13 +96,15 @@ impl<'a> Salvaged<'a> {
         &self.machine
     }
 
-    /// The id of each message and each blob of the cache, and the record of its body if the log has it. The state
-    /// store has the other bodies.
+    /// The id of each message, each value of a job and each blob of the cache, and the record of its body if the log has
+    /// it. The state store has the other bodies.
     pub fn bodies(&self) -> impl Iterator<Item = (Index, Option<Vec<u8>>)> {
         let ids = self.machine.queue().live_bodies(0, Index::MAX);
         let values = self.machine.memory().blobs().map(|(id, value)| (id, value.map(|value| value.to_vec())));
         let body =
             |id| self.message_ids.content(id, |index| self.entries.get(&index).copied()).map(Content::into_stored);
-        ids.into_iter().map(move |id| (id, body(id))).chain(values)
+        let queue = self.machine.queue();
+        let of_jobs = queue.live_values().map(|id| (id, queue.value_in_memory(id).map(|value| value.to_vec())));
+        ids.into_iter().map(move |id| (id, body(id))).chain(of_jobs).chain(values)
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use trine_cache::{Batch, JournalRecord, Proposal, ToHome, ToNode, WriteId};
 use trine_primitives::ids::{NodeId, Now};
 use trine_protocol::{Error, Response};
+use trine_queue::Unread;
 
 use crate::answer::{ReplyTo, WithoutBodies};
 use crate::effect::{Effects, RequestId};
@@ -81,5 +82,16 @@ impl Step {
     /// Like [`Self::answer`], once the bodies of the answer's messages are read.
     pub(crate) fn answer_with_bodies(&mut self, reply_to: ReplyTo, answer: WithoutBodies) {
         self.hand_off(ToBodies::Answer(reply_to, answer));
+    }
+
+    /// Like [`Self::answer`], once the large values of the answer's steps are read.
+    pub(crate) fn answer_with_values(&mut self, reply_to: ReplyTo, mut result: Result<Response, Error>) {
+        let has_values = result.as_mut().is_ok_and(Unread::is_needed_for);
+        match result {
+            Ok(response) if has_values => {
+                self.answer_with_bodies(reply_to, WithoutBodies::Values(Unread::of(response)))
+            }
+            result => self.answer(reply_to, result),
+        }
     }
 }

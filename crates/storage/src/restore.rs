@@ -111,6 +111,9 @@ impl Restoring {
             for id in machine.queue().live_bodies(0, machine.last_id()) {
                 state.read(group, &body_key(id))?.ok_or_else(|| damaged(format!("message {id} has no body")))?;
             }
+            for id in machine.queue().live_values() {
+                state.read(group, &body_key(id))?.ok_or_else(|| damaged("a value of a job is missing".into()))?;
+            }
         }
         directory.mark_ready()?;
         let marker = path.join(RESTORING);

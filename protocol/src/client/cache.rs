@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::cache::{
-    DeletePrefix, DeletedPrefix, Got, KeyWatched, OnlyIf, Put, PutEphemeral, Version, WatchKey, WriteKey,
+    DeletePrefix, DeletedPrefix, Got, KeyWatched, OnlyIf, Put, PutEphemeral, SetTtl, Version, WatchKey, WriteKey,
+    Written,
 };
 use crate::error::{Error, ErrorCode, Outcome};
-use crate::operations::{KeySet, await_keys};
+use crate::operations::{KeySet, await_keys, set_ttl};
 use crate::placement;
 
 use super::backoff::Backoff;
@@ -23,6 +24,14 @@ const WATCH_MS: (u32, u32) = (1_000, 10_000);
 const DELETIONS_MAX: u32 = 200;
 
 impl Client {
+    /// Lets a key expire `ttl_ms` from now, or never if that is 0. The value stays.
+    ///
+    /// # Errors
+    /// Those of [`set_ttl`] and those of [`Client::call`].
+    pub async fn set_ttl(&self, key: impl Into<String>, ttl_ms: u64) -> Result<Written, Error> {
+        set_ttl(self, SetTtl { key: key.into(), ttl_ms, ..SetTtl::default() }).await
+    }
+
     /// Waits until a key differs from a value's version, or with None until the key exists: see [`Got::seen`]. Any node may
     /// answer. The wait has no limit, and goes on while the cluster is away.
     ///
@@ -35,7 +44,7 @@ impl Client {
         loop {
             let request = watch.clone().into();
             match Call::new(&self.shared, &request, &self.cache).anywhere().run().await.and_then(answer::<WatchKey>) {
-                Ok(KeyWatched { changed: Some(got) }) => return Ok(got),
+                Ok(KeyWatched { changed: Some(got) }) => return got.check_whole().map(|()| got),
                 Ok(_) => (watch.wait_ms, backoff) = (WATCH_MS.1, Backoff::default()),
                 Err(error) if error.code.outcome() == Outcome::Refused || error.code == ErrorCode::Overloaded => {
                     return Err(error);

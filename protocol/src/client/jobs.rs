@@ -13,8 +13,8 @@ use crate::error::Error;
 use crate::operations::{self, Deleted, Found, Job, Joined, Queue, Scheduled, Sent};
 use crate::queue::{
     Amended, Held, Hold, JobCancelled, JobReadied, ListMembers, ListSchedules, MemberLine, PutSchedule, QueueReceipt,
-    Receipt, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, SendJob, Setting, Snooze, Snoozed, Submit,
-    WhichJob,
+    Receipt, SaveProgress, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, SendJob, Setting, Snooze, Snoozed,
+    Submit, WhichJob,
 };
 
 /// The client with the cache of any node: the record of a job must not depend on the node that a program has chosen.
@@ -118,10 +118,10 @@ impl Client {
         operations::signal(self, signal).await
     }
 
-    /// Saves the progress of a delivery for `keep_ms`, 0 for no limit.
+    /// Saves the progress of a delivery for `keep_ms`, 0 for as long as its job exists.
     ///
     /// # Errors
-    /// Those of [`Client::transact`]; `StaleReceipt` if the job is cancelled or another worker has it.
+    /// Those of [`SaveProgress`]; `StaleReceipt` if the job is cancelled or another worker has it.
     pub async fn save_progress(
         &self,
         queue: &str,
@@ -129,9 +129,8 @@ impl Client {
         progress: impl Into<Bytes>,
         keep_ms: u64,
     ) -> Result<(), Error> {
-        let delivery = QueueReceipt { queue: queue.to_owned(), receipt: receipt.into() };
-        let steps = operations::progress_steps(self.ring(), delivery, progress.into(), keep_ms);
-        operations::ask(&Anywhere(self), steps).await.map(drop)
+        let save = SaveProgress { keep_ms, ..SaveProgress::new(queue, receipt.into(), progress) };
+        operations::ask(self, save).await.map(drop)
     }
 
     /// Acknowledges a delivery and stores its result for `keep_ms`, 0 for no limit, in one step. On a subscription, give

@@ -72,8 +72,8 @@ use bytes::Bytes;
 
 use crate::cache::{
     Add, AddExpiring, Added, Delete, Evacuate, Evacuated, Explain, Explained, Filling, Get, GetOrFill, GetTtl, Got,
-    KeyWrite, KeyWritten, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, SetTtl,
-    TtlGot, WriteBack, WriteKey, WriteKeys, Written, WrittenBack,
+    KeyWrite, KeyWritten, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, TtlGot,
+    WriteBack, WriteKey, WriteKeys, Written, WrittenBack, refuse_parts,
 };
 use crate::cluster::{NodeStatus, Status, Survey, Surveyed, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};
@@ -148,6 +148,9 @@ impl ClientConfig {
         let deadlines = Duration::from_millis(1)..=Duration::from_millis(DEADLINE_MS_MAX.into());
         let wrong = if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
             format!("{} endpoints are given, 1 to {ENDPOINTS_MAX} are allowed", self.endpoints.len())
+        } else if self.endpoints.iter().any(|endpoint| endpoint.contains("://")) {
+            // The URL is not quoted, because it may have a token.
+            "an endpoint is a URL: give HOST:PORT of each node, and a token as the credentials".to_owned()
         } else if self.name.is_empty() || self.name.len() > NAME_BYTES_MAX {
             format!("the name has {} bytes, 1 to {NAME_BYTES_MAX} are allowed", self.name.len())
         } else if self.credentials.len() > CREDENTIALS_BYTES_MAX {
@@ -307,10 +310,6 @@ answers! {
     /// Reads when a key ends.
     ttl(key: impl Into<String>) -> TtlGot {
         GetTtl { key: key.into() }
-    }
-    /// Lets a key expire `ttl_ms` from now, or never if that is 0. The value stays.
-    set_ttl(key: impl Into<String>, ttl_ms: u64) -> Written {
-        SetTtl { key: key.into(), ttl_ms, ..SetTtl::default() }
     }
     /// Reads a key, or gets its fill lease, or waits for whoever has that lease.
     get_or_fill(key: impl Into<String>, lease_ms: u32) -> Filling {
@@ -480,7 +479,7 @@ impl Client {
         match request {
             Request::WriteBack(_) => Box::pin(write_back::key(self, request)).await,
             Request::WriteBackAll(all) => Box::pin(write_back::group(self, request, all.group)).await,
-            _ => Call::new(&self.shared, request, &self.cache).run().await,
+            _ => Call::new(&self.shared, request, &self.cache).run().await.and_then(refuse_parts),
         }
     }
 

@@ -1,27 +1,18 @@
 //! The dead messages and the consumers of a queue, over all its partitions.
-//!
-//! # The traceback of a dead job
-//! A reason has room for a few frames only. So a worker whose job has died writes the whole traceback to the cache key
-//! [`traceback_key`], after a line with the id and the token of its delivery.
-//! A queue has only [`TRACEBACKS_MAX`] such keys, so that a million dead jobs cannot fill the cache.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Call, Job, Page, answer, ask, call_each, count_in_refusal, partition_names};
-use crate::cache::Get;
+use super::{Call, Page, answer, ask, call_each, count_in_refusal, partition_names};
 use crate::cause::cause_of;
 use crate::command::Rpc;
 use crate::error::Error;
 use crate::limits::{CONSUMERS_LISTED_MAX, DEAD_GROUPS_MAX, DEQUEUE_BYTES_MAX};
-use crate::placement::{Ring, partition_name};
+use crate::placement::partition_name;
 use crate::queue::{
     ConsumerLine, Consumers, CountDead, DeadGroup, FindDead, ListConsumers, ListSources, MessageState, Peek,
 };
 use crate::small_code::SharedSort;
-
-/// Keys for tracebacks in one queue. A prime, so that ids at any regular distance use all of them.
-pub const TRACEBACKS_MAX: u64 = 4_093;
 
 /// The dead messages of a queue by reason and note.
 #[derive(Clone, Debug, Default)]
@@ -161,17 +152,4 @@ pub async fn sources(node: &dyn Call, groups: u32, queue: &str) -> Result<Vec<St
     }
     all.sort_unstable();
     Ok(all)
-}
-
-/// The cache key for the traceback of a job, such as `{mail}:job:41:traceback`.
-pub fn traceback_key(ring: &Ring, queue: &str, id: u64) -> String {
-    ring.record_key(queue, id % TRACEBACKS_MAX) + ":traceback"
-}
-
-/// The traceback of the delivery that a dead job has died of. None if there is none, or it cannot be read now.
-pub async fn traceback(node: &dyn Call, ring: &Ring, job: &Job) -> Option<String> {
-    let message = job.shown.message.as_ref().filter(|message| message.dead.is_some())?;
-    let value = super::probe(ask(node, Get { key: traceback_key(ring, &job.queue, message.id) })).await.ok()?.value?;
-    let text = value.strip_prefix(format!("{} {}\n", message.id, message.token).as_bytes())?;
-    Some(String::from_utf8_lossy(text).into_owned())
 }

@@ -1,9 +1,9 @@
 //! One job by its id or unique key, its record, and joins.
 //!
 //! # The record of a job
-//! The cache key [`Ring::record_key`] holds the progress of a job, and in the end its result; the content type tells
-//! which. Only the present delivery may write the key, and the result is written by the acknowledgement. So a stored
-//! result means that the job is done, even if the queue has no record of it.
+//! The cache key [`Ring::record_key`] holds the result of a job, which its acknowledgement writes. So a stored result
+//! means that the job is done, even if the queue has no record of it. Below feature level 7 the key holds the job's
+//! progress until then, and the content type tells which.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ use crate::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, MULTI_MAX, WAIT_MS_MAX};
 use crate::placement::{Ring, partition, partition_name, partition_of};
 use crate::queue::{
     CacheWrite, CancelJob, EARLIER_MAX, EnqueueBatch, Held, Hold, JobCancelled, JobPlace, JobReadied, JobShown,
-    JobState, Join, LimitBy, ListMembers, Member, MemberLine, QueueReceipt, RunJob, ShowJob, Submit, Submitted,
-    Transact, WhichJob,
+    JobState, JobValue, Join, LimitBy, ListMembers, Member, MemberLine, QueueReceipt, ReadJobValue, RunJob, ShowJob,
+    Submit, Submitted, Transact, WhichJob,
 };
 
 /// The content type of a record with progress.
@@ -169,19 +169,13 @@ impl Job {
             self.show_as_done();
             return Ok(());
         }
-        let record = ask(node, Get { key: ring.record_key(&self.queue, id) }).await?;
-        self.progress = value_of(&record, PROGRESS_TYPE).filter(|_| state <= JobState::Dead);
-        self.result = value_of(&record, RESULT_TYPE);
-        let earlier = self.shown.moves.iter().flat_map(|moves| &moves.earlier);
-        for JobPlace { queue, id } in earlier.filter(|_| record.value.is_none()) {
-            match super::probe(ask(node, Get { key: ring.record_key(queue, *id) })).await {
-                Err(error) if error.code == ErrorCode::Forbidden => {}
-                got => self.progress = value_of(&got?, PROGRESS_TYPE),
-            }
-            if self.progress.is_some() {
-                break;
-            }
+        if state <= JobState::Dead {
+            self.progress =
+                super::read_job_value(node, &ReadJobValue::new(&self.queue, id, JobValue::Progress)).await?.value;
+            return Ok(());
         }
+        let record = ask(node, Get { key: ring.record_key(&self.queue, id) }).await?;
+        self.result = value_of(&record, RESULT_TYPE);
         if self.result.is_some() {
             self.show_as_done();
         }
@@ -257,7 +251,8 @@ fn record(ring: &Ring, delivery: &QueueReceipt, content_type: &str, value: Bytes
     Transact::write(CacheWrite::Put(Put { key, value, ttl_ms, content_type: content_type.into(), ..Put::default() }))
 }
 
-/// The steps that save the progress of a delivery for `keep_ms`, 0 for no limit. Python reads the value as JSON.
+/// The steps that save the progress of a delivery in its record for `keep_ms`, 0 for no limit. Readers find it there
+/// unless the job has progress from [`SaveProgress`](crate::queue::SaveProgress).
 pub fn progress_steps(ring: &Ring, delivery: QueueReceipt, progress: Bytes, keep_ms: u64) -> Transact {
     let write = record(ring, &delivery, PROGRESS_TYPE, progress, keep_ms);
     Transact { if_delivery: Some(delivery), ..write }
@@ -270,7 +265,8 @@ pub fn result_steps(ring: &Ring, delivery: QueueReceipt, result: Bytes, keep_ms:
     Transact { ack: Some(delivery), ..write }
 }
 
-/// Sends a job that waits for others, and then those. Sets `members` of the join and `member` of each member. If the
+/// Sends a job that waits for others, and then those. Sets `members` of the join and `member` of each member, and
+/// gives the join's tenant and priority to the members that have none. If the
 /// job has a unique key, a second call sends only the members that the first one has not.
 ///
 /// # Errors
@@ -280,7 +276,10 @@ pub async fn join(node: &dyn Call, ring: &Ring, mut job: Submit, mut members: Ve
     let count = u32::try_from(members.len()).unwrap_or(JOIN_MEMBERS_MAX + 1);
     job.join = Some(Join { members: count, ..job.join.unwrap_or_default() });
     // A member that is bound to be refused must not leave a join behind.
+    let own = job.enqueue.options.as_deref().cloned().unwrap_or_default();
+    let inherited = crate::queue::Inherited { tenant: own.tenant, priority: own.priority };
     for (index, member) in (0..).zip(&mut members) {
+        inherited.pass_to(&mut member.enqueue.options, false);
         member.member = Some(Member { queue: job.enqueue.queue.clone(), id: 0, place: index });
         let request = Request::from(member.clone());
         let checked = request.check().and_then(|()| ring.check_colocated(&request));

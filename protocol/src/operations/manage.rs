@@ -99,9 +99,15 @@ pub async fn declare_with_limits(
     if has_limits {
         call_each(node, &new, |queue| Amend::new(queue, settings.clone()).into()).await?;
     }
-    let dead_to = before.as_ref().ok().and_then(|shown| Some(&shown.profile.as_ref()?.dead_to));
-    if let Some(to) = dead_to.filter(|to| !to.is_empty()) {
-        call_each(node, added, |queue| Amend::new(queue, vec![Setting::DeadTo(to.clone())]).into()).await?;
+    if let Some(profile) = before.as_ref().ok().and_then(|shown| shown.profile.as_ref()) {
+        let mut targets =
+            Vec::from_iter((!profile.dead_to.is_empty()).then(|| Setting::DeadTo(profile.dead_to.clone())));
+        if let Some(events) = profile.events.clone() {
+            targets.extend([Setting::EventsTo(events.to), Setting::Events(events.states)]);
+        }
+        if !targets.is_empty() {
+            call_each(node, added, |queue| Amend::new(queue, targets.clone()).into()).await?;
+        }
     }
     made |= ask(node, declare).await?.made;
     call_each(node, old.get(new.len()..).unwrap_or_default(), |queue| Undeclare { queue }.into()).await?;

@@ -15,13 +15,14 @@
 //! | `batches` | [`Queue::send_batch`], [`Queue::submit_if_declared`], [`ack_all`], [`Queue::ack_and_receive`] |
 //! | `manage` | [`declare`], [`amend`], [`undeclare`], [`delete`], [`set_flow`], [`purge`], [`redrive`] |
 //! | `queries` | [`show`], [`list`], [`peek`], [`explain`] |
-//! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`], [`traceback`] |
+//! | `figures` | [`dead_groups`], [`peek_dead`], [`consumers`] |
 //! | `search` | [`search()`], [`change`], [`bury`], [`history`] |
 //! | `topics` | [`publish`], [`unsubscribe_queue`], [`topics()`], [`delete_topic`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
+//! | `job_data` | [`read_events`], [`EventReader`], [`read_job_value`], [`traceback`] |
 //! | `job_history` | [`finished`], [`tasks`], [`set_retention`], [`erase_job`], [`erase_queue`] |
 //! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`decline`], [`suspicion`] |
-//! | `cache` | [`write_key`] |
+//! | `cache` | [`write_key`], [`set_ttl`] |
 //! | `prefix_watch` | [`await_keys`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
@@ -40,8 +41,10 @@ use crate::queue::{Delivery, Dequeue, QueueShown, ShowQueue};
 
 mod batches;
 mod cache;
+mod children;
 mod fences;
 mod figures;
+mod job_data;
 mod job_history;
 mod jobs;
 mod manage;
@@ -56,9 +59,11 @@ mod workers;
 
 pub(crate) use batches::has_room;
 pub use batches::{Acks, Each, ack_all};
-pub use cache::write_key;
+pub use cache::{set_ttl, write_key};
+pub use children::{Descendants, Family, children, descendants, holdup};
 pub use fences::{force_release, list_fences, unfence_prefix};
-pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, sources, traceback, traceback_key};
+pub use figures::{DeadGroups, consumers, dead_groups, peek_dead, sources};
+pub use job_data::{EventReader, TRACEBACKS_MAX, read_events, read_job_value, traceback, traceback_key};
 pub use job_history::{Finished, erase_job, erase_queue, finished, set_retention, tasks};
 pub use jobs::{
     Found, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT, PROGRESS_TYPE, RESULT_MS_DEFAULT, RESULT_TYPE, await_job,

@@ -1,27 +1,22 @@
-//! What a worker does in several commands: a step that calls another job, and the reports on a delivery.
+//! What a worker does beside its handler: the steps of a job, and the reports on a delivery.
 
-use super::{Call, Found, Queue, answer, ask, jobs, traceback_key};
-use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
+use super::{Call, Found, answer, ask, jobs};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::limits::RECORDED_BYTES_MAX;
-use crate::phrases::{self, NO_RESULT, RESULT_NOT_STORED};
-use crate::placement::{Ring, partition};
+use crate::phrases::{self, RESULT_NOT_STORED};
+use crate::placement::Ring;
 use crate::queue::{
-    ATTEMPTS_DEFAULT, AttemptReport, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace,
-    JobState, MessageState, Nack, Nacked, QueueReceipt, Receipt, ReportAttempts, ShowJob, ShowJobs, Signal, Signalled,
-    StepAction, StepChange, StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps,
+    ATTEMPTS_DEFAULT, AttemptReport, BACK_OFF_DEFAULT, BackOff, CallJob, Decline, Declined, Delivery, Header,
+    MessageState, Nack, Nacked, QueueReceipt, ReportAttempts, ShowJob, ShowJobs, Signal, Signalled, StepAction,
+    StepChange, StepLine, Submit, Suspicion, TakeStep, UpdateSteps,
 };
-use crate::validate;
+
 /// How long a worker keeps the result of a job that a step or a join waits for: 30 days. The caller deletes the result when it has stored it.
 const CALLED_MS: u64 = 2_592_000_000;
-/// A caller whose called queue has no room tries again after this time.
-const FULL_MS: u64 = 5_000;
 /// The header of a join's member that Python has sent. It ends with `MEMBER_KEEPS` if the join wants the result.
 const MEMBER_HEADER: &str = "trine-member";
 const MEMBER_KEEPS: &str = ".keep";
-/// How long a traceback stays: a week.
-const TRACEBACK_MS: u64 = 604_800_000;
 
 /// The limits of a task, for a message that has none and whose queue has none.
 #[derive(Clone, Copy, Debug)]
@@ -65,62 +60,15 @@ fn no_step() -> Error {
 /// The step that sends `job` once, and stores its result. Repeat it in a later delivery while the step waits.
 ///
 /// # Errors
-/// Those of `TakeStep`, `Submit` and [`jobs::await_job`].
+/// Those of `CallJob`.
 pub async fn call(
     node: &dyn Call,
-    ring: &Ring,
+    _ring: &Ring,
     of: &QueueReceipt,
     name: &str,
-    mut job: Submit,
+    job: Submit,
 ) -> Result<StepLine, Error> {
-    let has_key = job.unique.is_some() || job.enqueue.options.as_ref().is_some_and(|it| !it.dedup_id.is_empty());
-    validate::holds(!has_key, "a called job has no unique key and no dedup_id: the step sends it once")?;
-    let mut taken = ask(node, TakeStep::new(&of.queue, of.receipt, name, StepAction::Calling)).await?;
-    let mut line = taken.steps.pop().ok_or_else(no_step)?;
-    if let (Some(called), StepState::Waiting) = (&line.job, line.state) {
-        line = step(node, of, name, poll_called_job(node, ring, called).await?).await?;
-        if let (Some(JobPlace { queue, id }), StepState::Done) = (&line.job, line.state) {
-            // The result expires if this fails.
-            let _ = ask(node, Delete { key: ring.record_key(queue, *id), through: true, ..Delete::default() }).await;
-        }
-    }
-    if line.unique.is_empty() {
-        return Ok(line);
-    }
-    let has_order = job.enqueue.options.as_ref().is_some_and(|options| !options.key.is_empty());
-    let why = "a job that blocks a key calls no job with a key, which could wait behind it: leave that key out";
-    validate::holds(!has_order || !taken.blocks_key, why)?;
-    // The unique key covers a job that is unfinished, and the id one that has just ended.
-    job.enqueue.options.get_or_insert_default().dedup_id.clone_from(&line.unique);
-    job.unique = Some(Unique { key: line.unique.clone(), ..Unique::default() });
-    job.headers.retain(|header| header.name != Header::CALLER);
-    job.headers.push(Header::new(Header::CALLER, format!("{}@{}", of.receipt.id, of.queue)));
-    let whole = |queue| partition(queue).map_or(queue, |(whole, _)| whole);
-    match Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await {
-        Ok(sent) => step(node, of, name, StepAction::Call(JobPlace { queue: sent.queue, id: sent.submitted.id })).await,
-        // The caller's own queue would wait for the callers in turn.
-        Err(Error { code: ErrorCode::QueueFull | ErrorCode::QueueDraining, .. })
-            if whole(&job.enqueue.queue) != whole(&of.queue) =>
-        {
-            Ok(StepLine { left_ms: FULL_MS, ..line })
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// What the step has to note of the job that it has called.
-async fn poll_called_job(node: &dyn Call, ring: &Ring, called: &JobPlace) -> Result<StepAction, Error> {
-    let jobs::Job { queue, shown, result, .. } =
-        jobs::await_job(node, ring, &called.queue, &called.id.into(), &|| 0).await?;
-    let moved = shown.moves.and_then(|moves| moves.to).filter(|_| shown.state == JobState::Removed);
-    let why = || format!("job {} of queue '{}' {NO_RESULT}{}", called.id, called.queue, shown.summary);
-    Ok(match (result, moved) {
-        (Some(result), _) => StepAction::Called(String::from_utf8_lossy(&result).into()),
-        (None, Some(moved_to)) => StepAction::Call(moved_to),
-        (None, None) if shown.state == JobState::Dead => StepAction::CallFailed(why()),
-        (None, None) if shown.state.has_ended() => StepAction::CallLost(why()),
-        (None, None) => StepAction::Call(JobPlace { queue, id: shown.id }),
-    })
+    Ok(ask(node, CallJob::new(&of.queue, of.receipt, name, job)).await?.step)
 }
 
 /// Acknowledges a job that a step has called, and stores its result for the caller.
@@ -173,13 +121,13 @@ pub async fn suspicion(node: &dyn Call, of: &QueueReceipt) -> Result<Suspicion, 
     Ok(shown.jobs.first().map_or(Suspicion::None, |job| job.suspicion))
 }
 
-/// Reports a failed delivery under the limits of its task, and stores the traceback if the job is dead then.
+/// Reports a failed delivery under the limits of its task, with its traceback.
 ///
 /// # Errors
 /// Those of `Nack`.
 pub async fn fail(
     node: &dyn Call,
-    ring: &Ring,
+    _ring: &Ring,
     mut nack: Nack,
     defaults: Option<Retries>,
     traceback: &str,
@@ -202,13 +150,8 @@ pub async fn fail(
         let back_off_ms = terms.back_off_ms.unwrap_or_else(|| back_off.wait_ms(id, token, attempt));
         nack.delay_ms = nack.delay_ms.or(Some(back_off_ms));
     }
-    let key = traceback_key(ring, &nack.queue, id);
     let of = QueueReceipt { queue: nack.queue.clone(), receipt: nack.receipt };
-    let nacked = answer::<Nack>(with_traceback(node, nack.into(), &of, traceback).await?)?;
-    if nacked.state == MessageState::Dead {
-        store_traceback(node, key, Receipt { id, token }, traceback).await;
-    }
-    Ok(nacked)
+    answer::<Nack>(with_traceback(node, nack.into(), &of, traceback).await?)
 }
 
 /// Rejects a job that has done its work, but whose result cannot be stored. See [`StepChange::RejectUnstored`].
@@ -217,7 +160,7 @@ pub async fn fail(
 /// Those of `Nack`.
 pub async fn reject_unstored(
     node: &dyn Call,
-    ring: &Ring,
+    _ring: &Ring,
     of: &QueueReceipt,
     why: &str,
     traceback: &str,
@@ -226,11 +169,10 @@ pub async fn reject_unstored(
     let reason = if phrases::is_result_not_stored(why) { why.to_owned() } else { format!("{RESULT_NOT_STORED}{why}") };
     let reject = UpdateSteps::new(&of.queue, of.receipt, StepChange::RejectUnstored(reason));
     with_traceback(node, reject.into(), of, traceback).await?;
-    store_traceback(node, traceback_key(ring, &of.queue, of.receipt.id), of.receipt, traceback).await;
     Ok(Nacked { state: MessageState::Dead })
 }
 
-/// Ends a delivery, and adds its traceback to the history. Both go together, so that they can share a sync.
+/// Ends a delivery, and reports its traceback. Both go together, so that they can share a sync.
 async fn with_traceback(node: &dyn Call, end: Request, of: &QueueReceipt, traceback: &str) -> Result<Response, Error> {
     if traceback.is_empty() {
         return node.call(end).await;
@@ -249,15 +191,4 @@ fn shortened(traceback: &str) -> String {
     let half = RECORDED_BYTES_MAX / 2 - 8;
     let part = |range| String::from_utf8_lossy(&traceback.as_bytes()[range]);
     format!("{}\n[...]\n{}", part(0..half), part(traceback.len() - half..traceback.len()))
-}
-
-async fn store_traceback(node: &dyn Call, key: String, Receipt { id, token }: Receipt, traceback: &str) {
-    if traceback.is_empty() {
-        return;
-    }
-    let value = format!("{id} {token}\n{}", shortened(traceback));
-    let (value, content_type) = (value.into(), "text/plain".into());
-    let put = Put { key, value, content_type, ttl_ms: TRACEBACK_MS, through: true, ..Put::default() };
-    // The job is dead with its reason, also if the worker may not write to the cache.
-    let _ = ask(node, WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true }).await;
 }

@@ -211,8 +211,8 @@ impl BatchMessage {
 
     fn level(&self) -> u32 {
         let unique = self.job.as_ref().and_then(|job| job.unique.as_ref());
-        let is_new = self.has_moved() || super::job::runs_again(unique, &self.headers);
-        self.options.as_deref().map_or(1, EnqueueOptions::level).max(if is_new { 4 } else { 1 })
+        let of_job = super::job::level_of_job(unique, &self.headers).max(if self.has_moved() { 4 } else { 1 });
+        self.options.as_deref().map_or(1, EnqueueOptions::level).max(of_job)
     }
 }
 

@@ -259,8 +259,12 @@ impl Serialize for JobShown {
 pub struct JobRun {
     /// The terms of its last delivery.
     pub terms: Option<Box<DeliveryTerms>>,
-    /// Its steps. Their values are empty without [`ShowJob::as_consumer`], and after a wait.
+    /// Its newest steps, at most [`crate::limits::STEPS_SHOWN_MAX`]. Their values are empty without
+    /// [`ShowJob::as_consumer`], and after a wait.
     pub steps: Vec<StepLine>,
+    /// The number of its steps before those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_steps: Option<u32>,
 }
 
 /// How far the members of a join are.
@@ -519,6 +523,17 @@ pub(super) fn check_parts(
     Ok(())
 }
 
+/// The feature level that the options of a job need, as far as its headers have them.
+pub(super) fn level_of_job(unique: Option<&Unique>, headers: &[Header]) -> u32 {
+    if Header::find(headers, Header::DETACHED).is_some() {
+        7
+    } else if runs_again(unique, headers) {
+        4
+    } else {
+        1
+    }
+}
+
 specs! {
     Submit { enqueue, headers, if_delivery, unique, keep_ms, join, member } {
         check: [
@@ -538,7 +553,7 @@ specs! {
             applies_to_topic: unique.is_none() && join.is_none() && member.is_none(),
         },
         effect: Effect { payload_bytes: enqueue.body.len() + Header::bytes(headers), ..enqueue.effect() },
-        level: Spec::level(enqueue).max(if runs_again(unique.as_ref(), headers) { 4 } else { 1 }),
+        level: Spec::level(enqueue).max(level_of_job(unique.as_ref(), headers)),
     }
     ShowJob { queue, job, wait_ms, as_consumer, with_result } {
         check: [name("queue", queue), job.check(), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],

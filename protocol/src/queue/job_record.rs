@@ -53,6 +53,32 @@ pub struct JobFilter {
     /// They were sent before this time.
     #[serde(default)]
     pub until_ms: u64,
+    /// Their parent. Needs feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
+}
+
+/// Selects jobs by their parent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lineage {
+    /// Those that have none.
+    Roots,
+    /// Those that this job has called or mapped, or the members of this join.
+    ChildrenOf(JobPlace),
+}
+
+impl Lineage {
+    /// Whether it selects a job with this parent.
+    pub fn accepts(&self, parent: Option<&JobPlace>) -> bool {
+        match self {
+            Self::Roots => parent.is_none(),
+            Self::ChildrenOf(wanted) => parent == Some(wanted),
+        }
+    }
+
+    fn queue_bytes(&self) -> usize {
+        if let Self::ChildrenOf(parent) = self { parent.queue.len() } else { 0 }
+    }
 }
 
 /// Answer to [`SearchJobs`].
@@ -150,6 +176,9 @@ pub struct JobRecord {
     /// The parts that the client may not read: `arguments` (with the task and the values of steps), `result` and
     /// `tracebacks`.
     pub withheld: Vec<String>,
+    /// The number of its steps before `steps`, which has at most [`crate::limits::STEPS_SHOWN_MAX`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_steps: Option<u32>,
 }
 
 /// One delivery of a job.
@@ -261,6 +290,7 @@ specs! {
             one_of("state", &filter.state, JobFilter::STATES),
             at_most("text", filter.text.len(), REASON_BYTES_MAX),
             at_most("schedule", filter.schedule.len(), NAME_BYTES_MAX),
+            at_most("the parent's queue", filter.lineage.as_ref().map_or(0, Lineage::queue_bytes), NAME_BYTES_MAX),
             at_most("after", after.len(), RECORDED_BYTES_MAX),
             in_range("count_max", *count_max, 0, JOBS_FOUND_MAX),
         ],
@@ -268,6 +298,7 @@ specs! {
         routing: Node,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
+        level: if filter.lineage.is_some() { 7 } else { 1 },
     }
     ShowJobRecord { queue, id } {
         check: [name("queue", queue)],

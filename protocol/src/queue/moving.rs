@@ -97,6 +97,9 @@ impl Request {
             Self::Submit(submit) => drop(&mut submit.headers),
             Self::SubmitFenced(fenced) => drop(&mut fenced.job.headers),
             Self::SendJob(send) => drop(&mut send.job.headers),
+            Self::CallJob(call) => drop(&mut call.job.headers),
+            Self::BeginCall(call) => call.job.iter_mut().for_each(|job| drop(&mut job.headers)),
+            Self::MapJobs(map) => map.messages.iter_mut().for_each(|message| drop(&mut message.headers)),
             Self::Transact(transact) => drop(&mut transact.headers),
             Self::EnqueueBatch(batch) | Self::Publish(super::Publish { batch }) => {
                 batch.messages.iter_mut().for_each(|message| drop(&mut message.headers))

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Header;
+use super::{Header, JobState};
 use crate::spec::specs;
 
 /// The attributes of a declared queue, and where its messages move. The first [`super::Amend`] that sets one of these,
@@ -23,6 +23,57 @@ pub struct Profile {
     pub trouble: String,
     /// The last [`crate::limits::MOVES_KEPT_MAX`] moves of ready messages, newest first.
     pub moves: Vec<MoveTask>,
+    /// Where the ends of its jobs are published; nil if that was never set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<EndEvents>,
+}
+
+/// Publishes a message, exactly once, whenever a job of a queue ends. Its routing key is the state, a dot and the task's
+/// name, as in `dead.send_mail`. Its body is a JSON object with `state`, `queue`, `partition`, `id`, `task_name`,
+/// `tenant`, `attempts` and `reason`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndEvents {
+    /// A topic or a queue of any group; empty for none.
+    pub to: String,
+    /// The ends that are published, 1 to 3.
+    pub states: Vec<JobEnd>,
+}
+
+/// An end of a job that can be published.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobEnd {
+    /// It has become dead.
+    #[default]
+    Dead,
+    /// It was cancelled, or removed while it was unfinished.
+    Cancelled,
+    /// It was acknowledged.
+    Done,
+}
+
+impl JobEnd {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Dead, Self::Cancelled, Self::Done];
+
+    /// The state that it is published as.
+    pub const fn state(self) -> JobState {
+        match self {
+            Self::Dead => JobState::Dead,
+            Self::Cancelled => JobState::Cancelled,
+            Self::Done => JobState::Done,
+        }
+    }
+}
+
+impl Default for EndEvents {
+    fn default() -> Self {
+        Self { to: String::new(), states: JobEnd::ALL.to_vec() }
+    }
+}
+
+impl Header {
+    /// Marks a message that tells of a job's end. Its own end is not published, so that no circle can arise.
+    pub const ENDED: &str = "trine:ended";
 }
 
 /// A condition on a queue, checked in the entry of its command.

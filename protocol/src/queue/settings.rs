@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackOff, Expired, Header, Overflow, Policy, Profile, TenantWeight};
+use super::{BackOff, Expired, Header, JobEnd, Overflow, Policy, Profile, TenantWeight};
 use crate::error::Error;
 use crate::limits::{
     DEDUP_WINDOW_MS_DEFAULT, DEDUP_WINDOW_MS_MAX, KEY_IN_FLIGHT_MAX, NAME_BYTES_MAX, RATE_COUNT_MAX,
@@ -110,6 +110,10 @@ pub enum Setting {
     NoAttribute(String),
     /// [`QueueLimits::burst`]
     Burst(u32),
+    /// [`super::EndEvents::to`]; the client needs `queue:look` here and `queue:send` there.
+    EventsTo(String),
+    /// [`super::EndEvents::states`]
+    Events(Vec<JobEnd>),
 }
 
 choices! {
@@ -256,12 +260,15 @@ impl Setting {
     pub(super) fn applies_to_topic(&self) -> bool {
         let (mut policy, mut limits) = Default::default();
         self.apply(&mut policy, &mut limits);
-        limits.apply_to_topic(&policy) && !matches!(self, Self::DeadTo(to) if !to.is_empty())
+        limits.apply_to_topic(&policy) && !matches!(self, Self::DeadTo(to) | Self::EventsTo(to) if !to.is_empty())
     }
 
     /// Whether its field is in the profile.
     pub fn is_of_profile(&self) -> bool {
-        matches!(self, Self::DeadTo(_) | Self::Attribute(_) | Self::NoAttribute(_))
+        matches!(
+            self,
+            Self::DeadTo(_) | Self::Attribute(_) | Self::NoAttribute(_) | Self::EventsTo(_) | Self::Events(_)
+        )
     }
 
     /// Writes the value into its field, if that is in the profile.
@@ -273,13 +280,19 @@ impl Setting {
                 Err(index) => profile.attributes.insert(index, new.clone()),
             },
             Self::NoAttribute(name) => profile.attributes.retain(|it| it.name != *name),
+            Self::EventsTo(to) => profile.events.get_or_insert_default().to.clone_from(to),
+            Self::Events(states) => profile.events.get_or_insert_default().states.clone_from(states),
             _ => {}
         }
     }
 
     /// The feature level that a cluster needs for it.
     pub(super) fn level(&self) -> u32 {
-        if let Self::BackOff(back_off) = self { back_off.level() } else { self.level_of_row() }
+        match self {
+            Self::BackOff(back_off) => back_off.level(),
+            Self::EventsTo(_) | Self::Events(_) => 7,
+            _ => self.level_of_row(),
+        }
     }
 
     pub(super) fn attribute_bytes(&self) -> usize {
@@ -296,6 +309,8 @@ impl Setting {
         match self {
             Self::Weights(weights) => validate::count("weights", weights, 0, crate::limits::WEIGHTS_MAX)?,
             Self::DeadTo(to) => validate::at_most("dead_to", to.len(), NAME_BYTES_MAX)?,
+            Self::EventsTo(to) => validate::at_most("events_to", to.len(), NAME_BYTES_MAX)?,
+            Self::Events(states) => validate::count("events", states, 1, JobEnd::ALL.len())?,
             Self::Attribute(Header { name, .. }) | Self::NoAttribute(name) => {
                 validate::not_empty("the name of an attribute", name)?
             }

@@ -31,7 +31,8 @@ pub struct UpdateSteps {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StepChange {
-    /// Returns all steps, and lets this delivery wait for those that are not over. Use it instead of `Begin`.
+    /// Returns all steps, and lets this delivery wait for those that are not over. A job whose steps do not fit into one
+    /// answer gets a `wait_ms`, because it needs [`ResumeSteps`].
     #[default]
     Resume,
     /// Counts a failed attempt of a function, and returns its step. If that still waits, end the delivery with a
@@ -106,6 +107,51 @@ pub struct StepEntry {
     pub awaited: bool,
     /// The job has gone on without the branch that waited here. In a replay, that branch stops at this step.
     pub abandoned: bool,
+    /// It is a wait whose signal has come before any run has waited for it. A worker that reaches it takes it like a new
+    /// step, so that later runs can tell how far this one has come.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub early: bool,
+}
+
+/// Prepares a delivery for its steps, and returns a page of them. The delivery waits for those of the page that are not
+/// over. Read all pages before the first step.
+///
+/// Errors: those of [`super::TakeStep`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ResumeSteps {
+    /// Name of the queue.
+    pub queue: String,
+    /// The delivery.
+    pub receipt: Receipt,
+    /// If the worker still has the steps that an earlier delivery has read for this queue and id: the `version` of its
+    /// first page. The answer then leaves out outcomes that the worker has. Otherwise empty.
+    #[serde(default)]
+    pub known: String,
+    /// 0 for the first page, and then `next` of the page before.
+    #[serde(default)]
+    pub from: u32,
+}
+
+/// Answer to [`ResumeSteps`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepsResumed {
+    /// The key, and the steps of this page in the order of their first use, or the time to wait.
+    pub history: StepHistory,
+    /// The `from` of the next page; 0 after the last one.
+    pub next: u32,
+    /// Names what a worker has once it has read all pages.
+    pub version: String,
+    /// If the `known` steps still count: by how many milliseconds they have aged. A step of these pages replaces the known
+    /// one of its kind and name. Nil if the worker has to forget the known steps.
+    pub aged_ms: Option<u64>,
+}
+
+impl ResumeSteps {
+    /// Asks for the first page of all steps.
+    pub fn new(queue: impl Into<String>, receipt: Receipt) -> Self {
+        Self { queue: queue.into(), receipt, known: String::new(), from: 0 }
+    }
 }
 
 impl UpdateSteps {
@@ -153,6 +199,13 @@ impl StepChange {
 }
 
 specs! {
+    ResumeSteps { queue, receipt, known, from } {
+        check: [name("queue", queue), at_most("known", known.len(), NAME_BYTES_MAX)],
+        needs: [On(QueueTake, queue)],
+        routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
+        effect: Effect::NONE,
+    }
     UpdateSteps { queue, receipt, change } {
         check: [validate::name("queue", queue), change.check()],
         needs: [On(QueueTake, queue)],

@@ -4,9 +4,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{JobPlace, Receipt, WhichJob};
 use crate::error::Error;
-use crate::limits::{STEP_NAME_BYTES_MAX, STEPS_BYTES_MAX, TTL_MS_MAX};
-use crate::spec::specs;
+use crate::limits::{STEP_NAME_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+use crate::spec::{Growth, specs};
 use crate::validate;
+
+/// The limit on a value, and on all steps of a job, below feature level 7.
+#[doc(hidden)]
+pub const STEPS_BYTES_OF_LEVEL_6: usize = 256 * 1024;
+/// A node keeps a value of up to so many bytes in memory, and a longer one on disk.
+#[doc(hidden)]
+pub const SMALL_VALUE_BYTES_MAX: usize = 256;
 
 /// Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the command
 /// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. A job with steps has
@@ -37,7 +44,7 @@ pub enum StepAction {
     /// Returns all steps. A job with a failed function gets `QueueFull`, because it needs [`super::UpdateSteps`].
     #[default]
     Begin,
-    /// Stores the result of a function.
+    /// Stores the result of a function, at most [`crate::limits::VALUE_BYTES_MAX`] bytes.
     Run(String),
     /// Waits for so many milliseconds of log time from its first use, up to [`crate::limits::TTL_MS_MAX`].
     Sleep(u64),
@@ -58,6 +65,8 @@ pub enum StepAction {
     /// Makes the job dead if this delivery waits for a step, also after its snooze. Send it for a step that begins
     /// beside that wait and cannot run any more, since the wait may depend on that step. The answer has no step.
     Late,
+    /// Like `Call`, but the delivery does not wait for the step yet, so its end cuts no snooze short. From feature level 7.
+    Sent(JobPlace),
 }
 
 /// Steps of one job. Answer to [`TakeStep`], with all steps for `Begin`, and otherwise with one.
@@ -92,6 +101,19 @@ pub struct StepLine {
     /// The unique key of the job that a call has yet to send.
     #[serde(default)]
     pub unique: String,
+    /// Present if `value` is only the start of the value, because the whole does not fit into the answer.
+    /// [`super::ReadJobValue`] returns it. An answer to a worker's own request never has this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub large: Option<LargeValue>,
+}
+
+/// A value of a job that is on disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LargeValue {
+    /// Its number in the group.
+    pub number: u64,
+    /// Its length.
+    pub bytes: u32,
 }
 
 /// The kind of a step.
@@ -201,9 +223,12 @@ impl StepAction {
         match self {
             Self::Begin => return validate::holds(name.is_empty(), "Begin names no step: leave the name empty"),
             Self::Run(_) | Self::Called(_) | Self::Calling | Self::Late => {}
-            Self::CallFailed(why) | Self::CallLost(why) => validate::not_empty("the reason of a failed call", why)?,
+            Self::CallFailed(why) | Self::CallLost(why) => {
+                validate::not_empty("the reason of a failed call", why)?;
+                validate::at_most("the reason of a failed call", why.len(), STEPS_BYTES_OF_LEVEL_6)?;
+            }
             Self::Sleep(ms) | Self::Wait(ms) => validate::in_range("the time of a step", *ms, 0, TTL_MS_MAX)?,
-            Self::Call(job) => validate::name("the called queue", &job.queue)?,
+            Self::Call(job) | Self::Sent(job) => validate::name("the called queue", &job.queue)?,
         }
         check_step(name, self.value())
     }
@@ -212,7 +237,17 @@ impl StepAction {
 pub(super) fn check_step(name: &str, value: &str) -> Result<(), Error> {
     validate::not_empty("the name of a step", name)?;
     validate::at_most("the name of a step", name.len(), STEP_NAME_BYTES_MAX)?;
-    validate::at_most("the value of a step", value.len(), STEPS_BYTES_MAX)
+    validate::at_most("the value of a step", value.len(), VALUE_BYTES_MAX)
+}
+
+/// A small value does not count as growth, because a job frees its room only by finishing its steps.
+fn effect_of_value(value: &str) -> crate::spec::Effect<'static> {
+    let grows = (value.len() > SMALL_VALUE_BYTES_MAX).then_some(Growth::JobData);
+    crate::spec::Effect { payload_bytes: value.len(), grows, ..crate::spec::Effect::NONE }
+}
+
+fn level_of_value(value: &str) -> u32 {
+    if value.len() > STEPS_BYTES_OF_LEVEL_6 { 7 } else { 1 }
 }
 
 specs! {
@@ -220,18 +255,19 @@ specs! {
         check: [validate::name("queue", queue), action.check(name)],
         needs: [
             On(QueueTake, queue),
-            if let StepAction::Call(job) = action { Some(On(QueueSend, &job.queue)) } else { None },
+            if let StepAction::Call(job) | StepAction::Sent(job) = action { Some(On(QueueSend, &job.queue)) } else { None },
         ],
         routing: FirstName,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
-        // It does not count as growth: a job frees its room only by finishing its steps.
-        effect: Effect { payload_bytes: action.value().len(), ..Effect::NONE },
+        effect: effect_of_value(action.value()),
+        level: if matches!(action, StepAction::Sent(_)) { 7 } else { level_of_value(action.value()) },
     }
     Signal { queue, job, name, value } {
         check: [validate::name("queue", queue), job.check(), check_step(name, value)],
         needs: [On(QueueSend, queue)],
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
-        effect: Effect { payload_bytes: value.len(), ..Effect::NONE },
+        effect: effect_of_value(value),
+        level: level_of_value(value),
     }
 }

@@ -144,6 +144,13 @@ fn dead_to(settings: &[Setting]) -> Option<&str> {
     last.filter(|to| !to.is_empty())
 }
 
+/// The topic to which these settings publish the ends of jobs.
+fn events_to(settings: &[Setting]) -> Option<&str> {
+    let last =
+        settings.iter().rev().find_map(|it| if let Setting::EventsTo(to) = it { Some(to.as_str()) } else { None });
+    last.filter(|to| !to.is_empty())
+}
+
 /// Whether a name is that of a queue or of one of its partitions.
 fn is_within(name: &str, queue: &str) -> bool {
     name == queue || crate::placement::partition(name).is_some_and(|(whole, _)| whole == queue)
@@ -157,12 +164,15 @@ specs! {
             settings.iter().try_for_each(Setting::check),
             at_most("the list of attributes", settings.iter().map(Setting::attribute_bytes).sum(), ATTRIBUTES_BYTES_MAX),
             validate::holds(dead_to(settings).is_none_or(|to| !is_within(to, queue)), "dead messages cannot move to their own queue: name another one"),
+            validate::holds(events_to(settings).is_none_or(|to| !is_within(to, queue)), "events cannot go to their own queue: name a topic"),
         ],
         needs: [
             On(QueueManage, queue),
             // The client may be able to read the bodies at the target.
             dead_to(settings).map(|_| On(QueueTake, queue)),
             dead_to(settings).map(|to| On(QueueSend, to)),
+            events_to(settings).map(|_| On(QueueLook, queue)),
+            events_to(settings).map(|to| On(QueueSend, to)),
         ],
         routing: FirstName,
         class: {

@@ -63,6 +63,9 @@ pub struct MessageContent {
     pub headers: Vec<Header>,
 }
 
+/// A larger step without messages brings the data of jobs: their results, or what they take along in a move.
+const SMALL_STEP_BYTES_MAX: usize = 64 * 1024;
+
 impl ApplyTransfer {
     /// A step for a group.
     pub fn new(group: u32, step: impl Into<Bytes>, batch: Option<EnqueueBatch>) -> Self {
@@ -89,7 +92,10 @@ specs! {
             frees_room: *is_admitted,
             applies_to_topic: false,
         },
-        effect: batch.as_deref().map_or(Effect::NONE, Spec::effect),
+        effect: match batch {
+            Some(batch) => batch.effect(),
+            None => Effect { grows: (step.len() > SMALL_STEP_BYTES_MAX).then_some(Growth::JobData), ..Effect::NONE },
+        },
         level: batch.as_deref().map_or(1, Spec::level).max(if *is_admitted { 6 } else { 1 }),
     }
     ReadTransfer { group, query } {

@@ -59,7 +59,7 @@ impl WorkList {
         // A move task has a rate of its own, and nobody waits for the upkeep.
         let is_prompt = |work: &Work| match work {
             Work::Move(of) => !matches!(of.kind, MoveKind::Task(_)),
-            Work::Subscription { .. } => true,
+            Work::Subscription { .. } | Work::Cancels { .. } | Work::Endings(_) => true,
             Work::Calls { .. } | Work::Traces { .. } | Work::Quota { .. } => false,
         };
         let listed = self.new.lock();
@@ -200,16 +200,22 @@ impl Transfers {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
         let pool = match (&work, last) {
-            (Work::Subscription { queue, .. } | Work::Calls { queue }, _) => {
-                &self.by_target_group[self.group_of(queue) as usize]
-            }
+            (
+                Work::Subscription { queue, .. }
+                | Work::Calls { queue }
+                | Work::Cancels { queue }
+                | Work::Endings(trine_queue::transfers::Outbox { to: queue, .. }),
+                _,
+            ) => &self.by_target_group[self.group_of(queue) as usize],
             (_, Next::Retry(_)) => &self.retries,
             _ => &self.others,
         };
         let _turn = pool.acquire().await;
         let _under_way = match work {
             Work::Move(_) => Some(self.holds.begin_move(self.group).await),
-            Work::Subscription { .. } | Work::Calls { .. } => Some(self.holds.begin_copy(self.group).await),
+            Work::Subscription { .. } | Work::Calls { .. } | Work::Cancels { .. } | Work::Endings(_) => {
+                Some(self.holds.begin_copy(self.group).await)
+            }
             Work::Traces { .. } | Work::Quota { .. } => None,
         };
         let next = runner.round(self).await;

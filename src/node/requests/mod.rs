@@ -20,6 +20,7 @@
 
 pub(crate) mod workers;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -69,6 +70,7 @@ mod all_nodes;
 mod declare;
 mod delete_prefix;
 mod hit_ratio;
+mod job_data;
 mod jobs;
 mod losses;
 mod moved_jobs;
@@ -148,6 +150,8 @@ enum Call {
     Job(Box<Request>, Submitted),
     /// A `ShowJob` of this queue that asks for the result too.
     JobWithResult(String, Submitted),
+    /// A request for the data of a job that takes several commands.
+    JobData(Box<Request>),
     ExplainPartition(Box<ExplainQueue>),
     /// Checks first that no topic becomes the target of a transfer.
     CheckTarget(Box<Request>),
@@ -158,6 +162,10 @@ enum Call {
 impl Call {
     fn answered(response: Response) -> Self {
         Self::One(Submitted::Answered(Ok(response)))
+    }
+
+    fn declare(queue: String, partitions: u32, request: Request) -> Self {
+        Self::Declare(Box::new(Declaration { queue, partitions: partitions.max(1), request }))
     }
 
     fn refused(error: Error) -> Self {
@@ -510,6 +518,8 @@ impl Gateway for NodeGateway {
             Request::ListRefusals(_) => Call::answered(Response::ListRefusals(RefusalsListed { refusals: Vec::new() })),
             Request::AnnounceWorker(announce) => Call::One(Submitted::Answered(self.announce(announce, &options))),
             Request::WatchPrefix(_)
+            | Request::CallJob(_)
+            | Request::MapJobs(_)
             | Request::SearchJobs(_)
             | Request::ShowJobRecord(_)
             | Request::ListWorkers(_)
@@ -535,13 +545,10 @@ impl Gateway for NodeGateway {
                 Call::Job(Box::new(request.clone()), self.router.submit(request, &options))
             }
             Request::Declare(declare) => {
-                let (queue, partitions) = (declare.queue.clone(), declare.policy.partitions.max(1));
-                Call::Declare(Box::new(Declaration { queue, partitions, request: declare.into() }))
+                Call::declare(declare.queue.clone(), declare.policy.partitions, declare.into())
             }
-            Request::Undeclare(undeclare) => {
-                let queue = undeclare.queue.clone();
-                Call::Declare(Box::new(Declaration { queue, partitions: 1, request: undeclare.into() }))
-            }
+            Request::Undeclare(undeclare) => Call::declare(undeclare.queue.clone(), 1, undeclare.into()),
+            requests!(Queue, Read) if self.router.takes_several_commands(&request) => Call::JobData(Box::new(request)),
             requests!(Queue) if transfer_targets::needs_check(&request) => Call::CheckTarget(Box::new(request)),
             requests!(Queue, Lock, Log, Read, Leader, Cache, Connection) => {
                 Call::One(self.router.submit(request, &options))
@@ -561,6 +568,7 @@ impl Gateway for NodeGateway {
                 Call::AllNodes(call) => call.await,
                 Call::Job(request, submitted) => Box::pin(router.follow_job(*request, submitted, options)).await,
                 Call::JobWithResult(queue, shown) => Box::pin(router.add_result(queue, shown, options)).await,
+                Call::JobData(request) => Box::pin(router.execute_for_job(*request, options)).await,
                 Call::ExplainPartition(explain) => Box::pin(router.explain_queue(*explain, options)).await,
                 Call::CheckTarget(request) => Box::pin(router.check_target_and_execute(*request, options)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,
@@ -599,6 +607,10 @@ impl Gateway for NodeGateway {
 
     fn group_count(&self) -> u32 {
         self.router.ring.groups()
+    }
+
+    fn ring(&self) -> Result<Cow<'_, Ring>, Error> {
+        Ok(Cow::Borrowed(&self.router.ring))
     }
 
     fn level(&self) -> u32 {

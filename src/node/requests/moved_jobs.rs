@@ -22,7 +22,7 @@ use trine_queue::transfers::{Located, locate, located};
 use super::{Router, Submitted};
 
 /// The moves of one job that a node follows.
-const MOVES_MAX: usize = 32;
+pub(super) const MOVES_MAX: usize = 32;
 /// A job is in transit for a few commits. After so many tries, the client gets the refusal and tries again itself.
 const TRIES_MAX: usize = 16;
 const TRANSIT_PAUSE: Duration = Duration::from_millis(20);

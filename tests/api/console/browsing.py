@@ -11,6 +11,7 @@ from nodes import TRIES_MAX, Node, chromium
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 URLS = os.environ["TRINE_URLS"].split(",")
+PIDS = [int(pid) for pid in os.environ["TRINE_PIDS"].split(",")]
 MARKUP = "<img src=x onerror=alert(1)>/?#%\"'&amp;"
 # A loaded machine is slow, and a test that passes waits no longer than it must.
 PATIENCE_MS = 60_000
@@ -81,8 +82,7 @@ class Browsing(unittest.TestCase):
     def bury(self, queue: str, reason: str, text: str = "a body", **more: object) -> int:
         self.node("queue/send", queue=queue, body={"text": text}, **more)
         message = self.node.take(queue, consumer=reason[:40])
-        self.node("queue/nack", queue=queue, receipt=message["receipt"], reason=reason, reject=True)
-        self.node.leave_traceback(queue, message, f"Traceback of {reason}")
+        self.node("queue/nack", queue=queue, receipt=message["receipt"], reason=reason, traceback=f"Traceback of {reason}", reject=True)
         return int(message["id"])
 
     def fail_all(self, queue: str, reasons: list[str], **how: object) -> list[int]:

@@ -10,7 +10,7 @@ use trine_testkit::{process, python};
 use super::sqs::clients as sqs;
 use crate::TRINE;
 
-/// Runs the scenarios of one file against node 1. They may kill node 3.
+/// Runs the scenarios of one file on three nodes, which they may kill.
 async fn browse(sandbox: &Sandbox, more: &[&str], scenarios: &str) {
     let nodes = sqs::start(sandbox, more).await;
     let addresses = [1, 2, 3].map(|node| format!("http://{}", sandbox.address(QUEUE_HTTP, node)));
@@ -19,7 +19,7 @@ async fn browse(sandbox: &Sandbox, more: &[&str], scenarios: &str) {
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/console"))
         .env("TRINE_URLS", addresses.join(","))
         .env("TRINE_SQS_ADDRESS", sandbox.address(SQS, 2).to_string())
-        .env("TRINE_NODE3_PID", nodes[2].pid().as_raw_nonzero().to_string())
+        .env("TRINE_PIDS", nodes.each_ref().map(|node| node.pid().as_raw_nonzero().to_string()).join(","))
         .output()
         .expect("python3 starts");
     let printed = String::from_utf8_lossy(&ended.stderr);
@@ -42,6 +42,18 @@ async fn the_console_finds_messages_and_changes_only_those_that_it_names() {
 #[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
 async fn the_console_tells_what_became_of_a_job() {
     browse(&Sandbox::busy(TRINE), &[], "test_jobs").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
+async fn the_console_shows_a_stream_live_and_large_values_on_demand() {
+    browse(&Sandbox::busy(TRINE), &[], "test_streams").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+async fn a_page_shows_each_event_once_through_a_killed_worker_a_killed_leader_and_a_reconnect() {
+    browse(&Sandbox::busy(TRINE), &["--groups", "1"], "test_event_source").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

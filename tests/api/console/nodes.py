@@ -46,11 +46,6 @@ class Node:
         message: Json = self("queue/receive", queue=queue, wait_ms=30_000, **more)["messages"][0]
         return message
 
-    def leave_traceback(self, queue: str, message: Json, text: str) -> None:
-        """Stores it as the Python worker does."""
-        value = {"text": f"{message['id']} {message['token']}\n{text}"}
-        self("cache/put", key=f"{{{queue}}}:job:{message['id'] % 4_093}:traceback", value=value, through=True)
-
 
 def chromium(playwright: Playwright) -> Browser:
     """The system's browser, so that Playwright downloads none."""

@@ -34,9 +34,8 @@ def bury(node: Node, queue: str, count: int, name: str, reason: str, attempts: i
     fill(node, queue, count, name, max_deliveries=3, back_off={"fixed_ms": 0})
     for _ in range(count * attempts):
         message = node.take(queue, consumer=f"worker-{random.randint(1, 3)}")
-        node("queue/nack", queue=queue, receipt=message["receipt"], reason=reason.format(message["id"]), reject=attempts == 1)
-        if reason == SMTP:
-            node.leave_traceback(queue, message, TRACEBACK)
+        failure = {"reason": reason.format(message["id"]), "traceback": TRACEBACK if reason == SMTP else ""}
+        node("queue/nack", queue=queue, receipt=message["receipt"], reject=attempts == 1, **failure)
 
 
 def stock(nodes: list[Node]) -> None:

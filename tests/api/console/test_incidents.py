@@ -5,7 +5,7 @@ import re
 import signal
 import time
 
-from browsing import MARKUP, URLS, Browsing, settled
+from browsing import MARKUP, PIDS, URLS, Browsing, settled
 from playwright.sync_api import Locator, Route, expect
 
 SINCE = r"since \d\d:\d\d \("
@@ -194,7 +194,7 @@ class Incidents(Browsing):
         self.open("")
         expect(own.get_by_role("link", name="3 of 3 nodes")).to_be_visible()
         expect(self.main).to_contain_text("All 3 nodes are ready")
-        os.kill(int(os.environ["TRINE_NODE3_PID"]), signal.SIGKILL)
+        os.kill(PIDS[2], signal.SIGKILL)
         expect(self.main.get_by_label("Health")).to_contain_text("node3 does not answer. Start the node.")
         expect(self.main.get_by_role("row", name=re.compile("^node3"))).to_contain_text("No answer")
         self.assert_accessible()

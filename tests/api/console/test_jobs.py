@@ -63,6 +63,63 @@ class Jobs(Browsing):
         expect(self.main).to_contain_text("Its caller has given this job up.")
         expect(self.main.get_by_role("link", name=f"Job {job} of orders", exact=True)).to_be_visible()
 
+    def delivery(self, queue: str) -> partial[Json]:
+        return partial(self.node, queue=queue, receipt=self.node.take(queue, visibility_ms=HOLD_MS)["receipt"])
+
+    def test_a_tree_shows_what_holds_it_up_and_what_a_cancel_stops(self) -> None:
+        root = self.node("queue/send", queue="books", **task("publish"))["id"]
+        ask = self.delivery("books")
+        ask("queue/resume-steps")
+        mapped = ask("queue/map", name="pages", to="pages", items=12, messages=[task("render", page=page) for page in range(12)])["step"]
+        ask("queue/snooze", delay_ms=mapped["left_ms"])
+        self.delivery("pages")("queue/ack")
+        ask = self.delivery("pages")
+        ask("queue/resume-steps")
+        called = ask("queue/step", name=MARKUP, call={"queue": "scans", **task("scan")})
+        ask("queue/snooze", delay_ms=called["left_ms"])
+        self.delivery("scans")
+        for _ in range(9):
+            self.delivery("pages")("queue/ack")
+        self.delivery("pages")("queue/nack", reason=MARKUP, reject=True)
+
+        self.open(f"queues/books/{root}")
+        expect(self.main).to_contain_text(f"It is held up by Job {called['job']['id']} of scans (scan), which is running.")
+        self.expect_absent(f"a[href='#/queues/pages/{mapped['job']['id']}']")
+        branches = self.main.locator(".branch")
+        expect(branches).to_contain_text(["12 in all: 1 dead, 1 unfinished, 10 done"])
+        self.button("Children of Map 'pages'").click()
+        self.button("Show 2 more").click()
+        branches.nth(2).get_by_role("button").click()
+        done = [re.compile(r"^render.*done\d.*s$")] * 10
+        expect(branches).to_contain_text([re.compile(r"^Map.*running.+s$"), f"no. 12{MARKUP}dead", "no. 2", f"step '{MARKUP}'running", *done])
+        self.assert_sound()
+        self.button("Cancel").click()
+        self.confirm("This also stops 3 jobs below it.", "Cancel the job")
+
+        # Now the tree is from the history, which has no maps.
+        expect(branches).to_contain_text(["cancelled", "cancelled", *done[:8]])
+        self.expect_absent(f"a[href='#/queues/pages/{mapped['job']['id']}']")
+        branches.filter(has_text="cancelled", has_not_text="onerror").get_by_role("button").click()
+        expect(branches.filter(has_text="of scans")).to_contain_text("cancelled")
+        self.open(f"jobs?parent={root}@books")
+        expect(self.rows("Found jobs")).to_have_count(12)
+
+    def test_an_ended_map_lists_its_items_and_the_list_of_roots_leaves_them_out(self) -> None:
+        root = self.node("queue/send", queue="albums", **task("album"))["id"]
+        ask = self.delivery("albums")
+        ask("queue/resume-steps")
+        ask("queue/map", name="all", to="albums", items=1, messages=[task("photo")])
+        ask("queue/step", name="cover", call={"queue": "albums", **task("cover")})
+        for _ in range(2):
+            self.delivery("albums")("queue/ack")
+        self.open(f"queues/albums/{root}")
+        self.button("Children of Map 'all'").click()
+        expect(self.main.locator(".below .branch")).to_have_text([re.compile("^photo")])
+        self.open("jobs?queue=albums")
+        expect(self.rows("Found jobs")).to_have_count(3)
+        self.main.get_by_role("link", name="Only roots").click()
+        expect(self.rows("Found jobs").locator("strong")).to_have_text(["album"])
+
     def test_each_retry_of_a_job_that_was_given_up_asks_first(self) -> None:
         _, job = self.refund("gifts", "B-1")
         self.open(f"queues/gifts-shipping/{job}")

@@ -64,7 +64,7 @@ class Messages(Browsing):
         expect(self.dialog.locator("option:checked")).to_have_text("Dead messages (3)")
         self.fail_all("junk", ["the bank is down"] * 4, reject=True)
         self.node("queue/run", queue="junk", job={"id": revived})
-        self.confirm("for good", "Purge")
+        self.confirm("children of a removed job are stopped too", "Purge")
         self.expect_toast("Removed 2 messages from junk. Spared 1")
         self.assertEqual(self.counts("junk", "dead", "ready"), [4, 1])
 
@@ -182,6 +182,7 @@ class Messages(Browsing):
         self.dialog.get_by_role("button", name="Save").click()
         expect(self.dialog.get_by_role("alert")).to_contain_text("Deduplication window: “soon” is not like")
         texts = {"Deduplication window": "1.5 min", "Attempts": "4", "Most messages": "", "Most bytes": "2 MiB", "Dead-letter queue": "spare"}
+        texts |= {"Ends of jobs go to": "spare", "Published ends": "dead, cancelled"}
         self.dialog.get_by_role("combobox", name="Back-off").select_option(label="Doubling")
         for label, text in (texts | {"First wait": "2 s", "Longest wait": "1 h", "Rate of deliveries": "10", "Weights of": "acme = 3"}).items():
             self.dialog.get_by_role("textbox", name=label).fill(text)
@@ -193,6 +194,8 @@ class Messages(Browsing):
             "max_deliveries": 4,
             "back_off": {"exponential": {"first_ms": 2_000, "max_ms": 3_600_000, "jitter_percent": 0}},
             "dead_to": "spare",
+            "events_to": "spare",
+            "events": ["dead", "cancelled"],
             "rate": {"count": 10},
             "limit_by": "tenant",
             "messages_max": 0,
@@ -204,6 +207,7 @@ class Messages(Browsing):
         }
         self.assertEqual(amend.value.post_data_json, {"queue": "tuned", "settings": changes})
         expect(self.main).to_contain_text("doubles from 2 s to 1 h")
+        expect(self.main).to_contain_text("Ends of jobs go tospare")
 
     def test_a_policy_that_destroys_present_messages_asks_again(self) -> None:
         self.bury("aged", "no")

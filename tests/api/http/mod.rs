@@ -4,6 +4,7 @@ mod clients;
 mod console;
 mod contract;
 pub(super) mod documented;
+mod events;
 mod gone;
 mod input;
 mod limits;

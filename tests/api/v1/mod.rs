@@ -1,7 +1,9 @@
 //! The complete API on real nodes. Every answer is compared with its schema.
 
 mod cache;
+mod children;
 mod cluster;
+mod events;
 mod figures;
 mod gone;
 mod input;

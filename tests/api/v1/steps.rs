@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use super::{Api, with};
 
-fn take(api: &Api, queue: &str) -> Value {
+pub(super) fn take(api: &Api, queue: &str) -> Value {
     api.ok("queue/receive", json!({ "queue": queue, "wait_ms": 30_000 }))["messages"][0].take()
 }
 
-fn under(queue: &str, message: &Value, more: Value) -> Value {
+pub(super) fn under(queue: &str, message: &Value, more: Value) -> Value {
     with(&json!({ "queue": queue, "receipt": message["receipt"] }), more)
 }
 
@@ -150,4 +150,60 @@ fn waiting_jobs_are_found_by_what_they_wait_for() {
     assert_eq!(found["messages"][0]["wait"]["what"], "waits for the signal 'paid:2'");
     assert_eq!(api.ok("queue/count", json!({ "queue": "orders", "steps": "begun" }))["messages"], 3);
     assert_eq!(api.ok("queue/count", json!({ "queue": "orders", "state": "scheduled" }))["messages"], 4);
+}
+
+#[test]
+fn a_call_that_may_wait_gets_the_result_of_a_short_job_or_waits_as_a_step() {
+    let api = Api::start(1);
+    api.send("q", "job", json!({}));
+    let call = json!({ "name": "a", "call": { "queue": "{q}b", "body": { "text": "it" }, "may_wait": true } });
+    let call = under("q", &take(&api, "q"), call);
+    let first = api.ok("queue/step", call.clone());
+    assert_eq!(first["state"], "waiting");
+    let called = take(&api, "{q}b");
+    api.ok("queue/finish-call", under("{q}b", &called, json!({ "result": { "json": 7 } })));
+    let second = api.ok("queue/step", call);
+    assert_eq!((&second["value"], &first["job"]["id"]), (&json!({ "text": "7" }), &called["id"]));
+}
+
+#[test]
+fn large_steps_are_resumed_in_pages_and_shown_by_their_length() {
+    let api = Api::start(1);
+    let id = api.send("q", "job", json!({}))["id"].take();
+    let message = take(&api, "q");
+    let value = json!({ "text": json!("x".repeat(700_000)).to_string() });
+    for name in ["a", "b", "c", "d"] {
+        api.ok("queue/step", under("q", &message, json!({ "name": name, "result": value })));
+    }
+    let first = api.ok("queue/resume-steps", under("q", &message, json!({ "from": 0 })));
+    assert!(first["next"].is_u64() && first["aged_ms"].is_null());
+    let next =
+        |page: &Value| Some(api.ok("queue/resume-steps", under("q", &message, json!({ "from": page.get("next")? }))));
+    let pages = std::iter::successors(Some(first.clone()), next);
+    let steps = Vec::from_iter(pages.flat_map(|page| page["steps"].as_array().unwrap().clone()));
+    assert!(steps.len() == 4 && steps.iter().all(|step| step["value"] == value));
+
+    let known = under("q", &message, json!({ "known": first["version"] }));
+    api.refused("queue/resume-steps", known.clone(), "InvalidArgument");
+    let again = api.ok("queue/resume-steps", with(&known, json!({ "from": 0 })));
+    assert!(again["aged_ms"].is_u64() && again["steps"] == json!([]));
+
+    let state = api.ok("queue/state", json!({ "queue": "q", "job": { "id": id } }));
+    let left_out = state["steps"].as_array().unwrap().iter().find(|step| step.get("value").is_none()).unwrap();
+    assert_eq!(left_out["value_bytes"], 700_002);
+    let read =
+        |name: &Value| api.ok("queue/step-value", json!({ "queue": "q", "id": id, "kind": "run", "name": name }));
+    assert!(read(&left_out["name"])["value"] == value);
+    assert_eq!(read(&json!("unknown")), json!({}));
+}
+
+#[test]
+fn progress_that_arrives_late_does_not_replace_a_newer_one() {
+    let api = Api::start(1);
+    let job = json!({ "queue": "q", "job": { "id": api.send("q", "job", json!({}))["id"] } });
+    let message = take(&api, "q");
+    for number in [2, 1] {
+        api.ok("queue/progress", under("q", &message, json!({ "progress": { "json": number }, "number": number })));
+    }
+    assert_eq!(api.ok("queue/state", job)["progress"]["text"], "2");
 }

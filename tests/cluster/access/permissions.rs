@@ -259,7 +259,9 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/queue/result", &["queue:look jobs", "cache:read {jobs}:job:*"]),
     ("/v1/queue/cancel", &["queue:manage jobs"]),
     ("/v1/queue/run", &["queue:send jobs"]),
-    ("/v1/queue/progress", &["queue:take jobs", "cache:write {jobs}:job:*"]),
+    ("/v1/queue/progress", &["queue:take jobs"]),
+    ("/v1/queue/emit", &["queue:take jobs"]),
+    ("/v1/queue/events", &["queue:look jobs", "cache:read {jobs}:job:*"]),
     ("/v1/queue/snooze", &["queue:take jobs"]),
     ("/v1/queue/decline", &["queue:take jobs"]),
     ("/v1/queue/suspicion", &["queue:take jobs"]),
@@ -267,6 +269,7 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/queue/steps", &["queue:take jobs"]),
     ("/v1/queue/late-step", &["queue:take jobs"]),
     ("/v1/queue/step", &["queue:take jobs"]),
+    ("/v1/queue/step-value", &["queue:take jobs"]),
     ("/v1/queue/resume-steps", &["queue:take jobs"]),
     ("/v1/queue/fail-step", &["queue:take jobs"]),
     ("/v1/queue/handle-step", &["queue:take jobs"]),
@@ -276,6 +279,11 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/queue/hold", &["queue:take jobs"]),
     ("/v1/queue/join", &["queue:send jobs"]),
     ("/v1/queue/members", &["queue:take jobs"]),
+    ("/v1/queue/map", &["queue:take jobs", "queue:send pages"]),
+    ("/v1/queue/finish-items", &["queue:take pages"]),
+    ("/v1/queue/children", &["queue:look jobs"]),
+    ("/v1/queue/descendants", &["queue:look jobs"]),
+    ("/v1/queue/holdup", &["queue:look jobs"]),
     ("/v1/topic/declare", &["queue:manage events"]),
     ("/v1/topic/subscribe", &["queue:take events", "queue:send invoices"]),
     ("/v1/topic/publish", &["queue:send events"]),
@@ -316,8 +324,8 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/cache/ttl", &["cache:read user:1"]),
     ("/v1/cache/watch", &["cache:read user:1"]),
     ("/v1/cache/watch-keys", &["cache:look user:*"]),
-    ("/v1/cache/expire", &["cache:write user:1"]),
-    ("/v1/cache/persist", &["cache:write user:1"]),
+    ("/v1/cache/expire", &["cache:read user:1", "cache:write user:1"]),
+    ("/v1/cache/persist", &["cache:read user:1", "cache:write user:1"]),
     ("/v1/cache/put-ephemeral", &["cache:write {hosts}a", "lock:hold {hosts}a"]),
     ("/v1/cluster/show", &["node:metrics"]),
     ("/v1/cluster/timeline", &["node:metrics"]),
@@ -342,8 +350,9 @@ async fn each_route_is_served_with_exactly_the_permission_that_it_needs() {
         // Everything but that.
         let needed =
             |action: &&Action| permissions.iter().any(|permission| permission.starts_with(&action.to_string()));
-        // A manager of a topic may end its subscriptions too.
-        let also_suffices = |action: &Action| *path == "/v1/topic/unsubscribe" && *action == Action::QueueManage;
+        // A manager of a topic may end its subscriptions too, and a consumer may read the streams of its jobs.
+        let alternatives = [("/v1/topic/unsubscribe", Action::QueueManage), ("/v1/queue/events", Action::QueueTake)];
+        let also_suffices = |action: &Action| alternatives.contains(&(*path, *action));
         let others = Action::ALL.iter().filter(|action| !needed(action) && !also_suffices(action));
         let others = others.map(|action| if action.has_names() { format!("{action} *") } else { action.to_string() });
         file.add(&format!("o{number}"), &others.collect::<Vec<_>>(), "");

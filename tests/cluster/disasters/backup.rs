@@ -19,11 +19,11 @@ use crate::TRINE;
 use crate::support::load::Load;
 
 /// From a signal, or from the start of a node, to what follows from it.
-const SOON: Duration = Duration::from_secs(60);
+pub(super) const SOON: Duration = Duration::from_secs(60);
 /// A lease, and a visibility timeout, that outlasts the test.
-const LONG_MS: u32 = 3_600_000;
+pub(super) const LONG_MS: u32 = 3_600_000;
 
-fn backup(sandbox: &Sandbox, file: &Path, nodes: &[usize]) -> Ended {
+pub(super) fn backup(sandbox: &Sandbox, file: &Path, nodes: &[usize]) -> Ended {
     let file = file.display().to_string();
     sandbox.run(["backup", &file, "--json", "--endpoints", &sandbox.endpoints(nodes)])
 }
@@ -48,7 +48,7 @@ fn members(sandbox: &Sandbox) -> Vec<String> {
     (1..=NODES).flat_map(|node| ["--member".to_owned(), sandbox.member(node)]).collect()
 }
 
-fn restore(sandbox: &Sandbox, file: &Path, node: usize) -> Ended {
+pub(super) fn restore(sandbox: &Sandbox, file: &Path, node: usize) -> Ended {
     let file = file.display().to_string();
     let data = restored_data(sandbox, node).display().to_string();
     let arguments = ["restore", &file, "--json", "--node", &format!("node{node}"), "--data-dir", &data];
@@ -56,7 +56,7 @@ fn restore(sandbox: &Sandbox, file: &Path, node: usize) -> Ended {
 }
 
 /// Starts a node on restored data, which already says which cluster it belongs to.
-fn serve_restored(sandbox: &Sandbox, node: usize) -> Process {
+pub(super) fn serve_restored(sandbox: &Sandbox, node: usize) -> Process {
     let mut arguments = sandbox.serve_arguments(node);
     let id = arguments.iter().position(|word| word == "--cluster-id").expect("a cluster id");
     arguments.drain(id..id + 2);

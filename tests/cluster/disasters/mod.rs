@@ -6,6 +6,7 @@
 //! | `damage` | a start, a backup or a recovery that refuses damaged data changes no file; one command brings the node back |
 //! | `full` | a node without room refuses what grows, and takes what makes room |
 //! | `hangs` | a node says that its disk does not answer; a log that nobody reads stops nothing |
+//! | `job_data` | the steps, progress and events of a job outlive an outage, a move to another group and a restore |
 //! | `moving` | a backup holds the messages that move between groups while it runs |
 //! | `refusals` | a node that cannot start says why in one line and writes nothing; malformed bytes cost nothing |
 //! | `repairs` | a damaged body is replaced with a copy from another node, and ends no process |
@@ -16,6 +17,7 @@ mod backup;
 mod damage;
 mod full;
 mod hangs;
+mod job_data;
 mod moving;
 mod refusals;
 mod repairs;

@@ -57,7 +57,21 @@ fn examples_print_what_the_pages_show() {
 #[test]
 #[ignore = "slow: needs HAProxy, Postgres, and the frameworks that .ci/python installs"]
 fn recipes_print_what_their_pages_show() {
-    follow(&["msgpack", "django", "fastapi", "httpx2", "psycopg", "taskiq", "uvicorn"], is_recipe);
+    follow(
+        &[
+            "msgpack",
+            "celery",
+            "django",
+            "fastapi",
+            "flask_caching",
+            "flask_session",
+            "httpx2",
+            "psycopg",
+            "taskiq",
+            "uvicorn",
+        ],
+        is_recipe,
+    );
 }
 
 #[test]

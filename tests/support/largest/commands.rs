@@ -14,6 +14,14 @@ const FORMS_MIN: usize = 300;
 const FORMS_MAX: usize = 20_000;
 /// The request's deadline, after which a wait is answered.
 const DEADLINE_MS: u8 = 50;
+/// Optional fields that no valid request has: a called job gets its unique key from its step.
+const ALWAYS_ABSENT: [&str; 5] = [
+    "CallJob.job.unique",
+    "BeginCall.job.unique",
+    "MapJobs.messages.job.unique",
+    "MapJobs.messages.job.join",
+    "MapJobs.messages.job.member",
+];
 
 /// One request.
 pub(crate) struct Case {
@@ -96,7 +104,8 @@ impl Chooser<'_> {
 
     fn composite(&mut self, path: &str, of: &Value) -> Part {
         if let Some(inner) = of.get("optional") {
-            return if self.below(2) == 0 { Part::Bytes(vec![0xc0]) } else { self.part(path, inner) };
+            let is_absent = self.below(2) == 0 || ALWAYS_ABSENT.contains(&path);
+            return if is_absent { Part::Bytes(vec![0xc0]) } else { self.part(path, inner) };
         }
         if let Some(item) = of.get("list") {
             if self.below(2) == 0 {

@@ -54,6 +54,7 @@ impl Finder<'_> {
         }
         if is_unfinished(&job.state) || job.steps.is_empty() {
             let now_ms = clock::wall_ms();
+            job.earlier_steps = shown.run.as_ref().and_then(|run| run.earlier_steps);
             Life::set_steps(job, shown.steps().iter().map(|line| step_record(line.clone(), now_ms)).collect());
         }
         job.summary = shown.summary;

@@ -208,11 +208,17 @@ impl Finder<'_> {
             return Ok(jobs);
         }
         let ids = jobs.iter().map(|job| job.id).collect();
-        let recorded = self.look_up(queue, ids, query.filter.clone(), false).await?.jobs;
+        // Only the history knows the join of a member.
+        let mut of_any_parent = query.filter.clone();
+        let lineage = of_any_parent.lineage.take();
+        let recorded = self.look_up(queue, ids, of_any_parent, false).await?.jobs;
         for job in &mut jobs {
-            job.recorded = recorded.iter().any(|other| other.id == job.id);
+            let record = recorded.iter().find(|other| other.id == job.id);
+            job.recorded = record.is_some();
+            job.parent = job.parent.take().or_else(|| record?.parent.clone());
             abridge(job);
         }
+        jobs.retain(|job| lineage.as_ref().is_none_or(|lineage| lineage.accepts(job.parent.as_ref())));
         jobs.retain(|job| !job.recorded || lists_a_state(&query.filter));
         Ok(jobs)
     }

@@ -118,10 +118,21 @@ fn no_client_sends_the_steps_of_a_transfer() {
     }
 }
 
+/// What a reader of a job's data needs beyond the request's own list, which cannot name the key of the job's result.
+fn permission_for_job_data(request: &Request) -> Option<String> {
+    let queue = match request {
+        Request::ReadEvents(read) if !read.as_consumer => &read.queue,
+        Request::ReadJobValue(read) if !read.is_of_consumer() => &read.queue,
+        _ => return None,
+    };
+    Some(format!("cache:read {{{queue}}}:job:*"))
+}
+
 #[test]
 fn each_command_passes_with_exactly_what_it_needs() {
     for request in requests() {
-        let permissions = permissions(&request);
+        let mut permissions = permissions(&request);
+        permissions.extend(permission_for_job_data(&request));
         let behind = Behind::default();
         let open = Authorizer::new(behind.clone(), Some(access("enforce", &permissions)));
         assert_eq!(call(&open, request.clone()), ErrorCode::NotReady, "{request:?} with {permissions:?}");

@@ -88,7 +88,8 @@ pub(crate) async fn reach(args: &ClientArgs, first: &NodeStatus) -> Result<Reach
     }
     let mut once = way.clone();
     once.config.retry = false;
-    let behind_endpoints = join_all(args.endpoints.iter().map(|endpoint| ask_one(once.clone(), endpoint))).await;
+    let endpoints = args.endpoints()?;
+    let behind_endpoints = join_all(endpoints.iter().map(|endpoint| ask_one(once.clone(), endpoint))).await;
     for (client, status) in behind_endpoints.into_iter().flatten() {
         if is_member(first, &status)
             && let Some(answer @ Err(_)) = reached.get_mut(&status.node)

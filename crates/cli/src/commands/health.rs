@@ -27,7 +27,7 @@ pub(super) async fn run(args: HealthArgs) -> Result<Exit, Failure> {
     if let Some(node) = &args.may_stop {
         return may_stop(&args.client, node).await;
     }
-    for endpoint in &args.client.endpoints {
+    for endpoint in &args.client.endpoints()? {
         let mut way = args.client.way(vec![endpoint.clone()])?;
         way.config.name = HEALTH_CHECK_NAME.to_owned();
         let (name, why) = match args.client.connect_by(way).await {

@@ -29,8 +29,8 @@ const QUEUE_GROUPS: &[Group] = &[
     ("Common commands", &["push", "pull", "ack", "nack", "ls", "show", "explain"]),
     ("Inspection commands", &["peek", "search", "count", "finished", "traffic"]),
     ("Failure commands", &["causes", "retry", "bury", "redrive"]),
-    ("Job commands", &["state", "result", "cancel", "run", "signal", "join", "members"]),
-    ("Worker commands", &["extend", "snooze", "progress"]),
+    ("Job commands", &["state", "result", "follow", "cancel", "run", "signal", "join", "members", "children"]),
+    ("Worker commands", &["extend", "snooze", "progress", "emit"]),
     ("Management commands", &["declare", "set", "undeclare", "pause", "hold", "drain", "move"]),
     ("Deletion commands", &["remove", "purge", "rm"]),
 ];

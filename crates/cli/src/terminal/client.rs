@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, IsTerminal, Read};
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +21,8 @@ use trine_text::duration;
 use trine_text::printable::escaped;
 
 use super::prompt::is_typed;
-use super::{Exit, Failure, print_answer, print_data};
+use super::url::Url;
+use super::{Exit, Failure, print_answer, print_data, print_error};
 
 /// The addresses that `trine up` uses, so that no argument is needed with it.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
@@ -31,9 +32,9 @@ const PROBE: Duration = Duration::from_millis(200);
 // Arguments of every client subcommand.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ClientArgs {
-    /// Client addresses of the nodes, as HOST:PORT; cache commands use the first that is healthy.
-    #[arg(long, env = "TRINE_ENDPOINTS", value_delimiter = ',', default_value = ENDPOINTS_DEFAULT)]
-    pub(crate) endpoints: Vec<String>,
+    /// Client addresses of the nodes, as HOST:PORT or a trine:// URL; cache commands use the first that is healthy.
+    #[arg(long, env = "TRINE_ENDPOINTS", hide_env_values = true, value_delimiter = ',', default_value = ENDPOINTS_DEFAULT)]
+    endpoints: Vec<String>,
     /// Milliseconds to wait for an answer.
     #[arg(
         long,
@@ -89,6 +90,30 @@ impl Way {
 }
 
 impl ClientArgs {
+    /// The addresses of the nodes.
+    pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        static PREFIX_NOTE: Once = Once::new();
+        let url = self.url()?;
+        if url.has_prefix {
+            PREFIX_NOTE
+                .call_once(|| print_error("the prefix and number of the URL do not apply here: names are as typed"));
+        }
+        Ok(if url.endpoints.is_empty() {
+            ENDPOINTS_DEFAULT.split(',').map(Into::into).collect()
+        } else {
+            url.endpoints
+        })
+    }
+
+    /// What `--endpoints` says. Plain addresses are like a URL without a token or options.
+    fn url(&self) -> Result<Url, Failure> {
+        let text = self.endpoints.join(",");
+        if text.contains("://") {
+            return Url::parse(&text).map_err(Failure::usage);
+        }
+        Ok(Url { endpoints: self.endpoints.clone(), ..Url::default() })
+    }
+
     /// How to connect to these endpoints.
     ///
     /// # Errors
@@ -106,17 +131,22 @@ impl ClientArgs {
     pub(crate) fn renewed(&self) -> Self {
         let is_stored = |path: &Option<PathBuf>| path.as_ref().is_some_and(|path| path.is_file() || path.is_dir());
         let mut renewed = self.clone();
-        if is_stored(&self.credentials_file) {
+        let url = self.url().unwrap_or_default();
+        if is_stored(&self.credentials_file) || is_stored(&url.credentials_file) {
             renewed.secret.take();
         }
-        if is_stored(&self.tls_dir) {
+        if is_stored(&self.tls_dir) || is_stored(&url.tls_dir) {
             renewed.tls.take();
         }
         renewed
     }
 
     pub(crate) fn tls(&self) -> Result<Option<Tls>, Failure> {
-        let Some(path) = &self.tls_dir else { return Ok(None) };
+        let in_url = self.url()?.tls_dir;
+        if in_url.is_some() && self.tls_dir.is_some() && in_url != self.tls_dir {
+            return Err(Failure::usage("the URL and --tls-dir or its variable name different paths: leave one out"));
+        }
+        let Some(path) = in_url.as_ref().or(self.tls_dir.as_ref()) else { return Ok(None) };
         if self.tls.get().is_none() {
             let tls = Tls::read(path).map_err(|why| Failure::failed(format!("--tls-dir {why}")))?;
             let _ = self.tls.set(tls);
@@ -126,7 +156,16 @@ impl ClientArgs {
 
     fn secret(&self) -> Result<Option<&Secret>, Failure> {
         if self.secret.get().is_none() {
-            let (given, file) = (self.credentials.clone(), self.credentials_file.as_deref());
+            let url = self.url()?;
+            let is_in_url = url.credentials.is_some() || url.credentials_file.is_some();
+            let is_given = self.credentials.as_ref().is_some_and(|secret| !secret.to_bytes().is_empty());
+            if is_in_url && (is_given || self.credentials_file.is_some()) {
+                return Err(Failure::usage(
+                    "the URL has credentials, and so has an option or a variable: leave one out",
+                ));
+            }
+            let given = url.credentials.or_else(|| self.credentials.clone());
+            let file = url.credentials_file.as_deref().or(self.credentials_file.as_deref());
             Secret::check_once("--credentials", given.as_ref(), file).map_err(Failure::usage)?;
             let secret = Secret::given_or_in_file("--credentials", given, file).map_err(Failure::failed)?;
             let _ = self.secret.set(secret.unwrap_or_default());
@@ -135,7 +174,7 @@ impl ClientArgs {
     }
 
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        self.connect_to(&self.endpoints).await
+        self.connect_to(&self.endpoints()?).await
     }
 
     /// Connects. A script waits for the nodes until its deadline, because it may have just started them. A typed

@@ -91,7 +91,7 @@ impl Lines {
         }
     }
 
-    /// Takes the collected bytes as a line. Returns None if it is to be skipped.
+    /// Parses the buffered bytes as one line. Returns None if the line is skipped.
     fn end_line(&mut self) -> Result<Option<Line>, Failure> {
         let (raw, number) = (std::mem::take(&mut self.partial), self.number);
         self.number += 1;

@@ -14,6 +14,7 @@ pub(crate) mod output;
 pub(crate) mod prompt;
 pub(crate) mod reader;
 pub mod signals;
+mod url;
 pub(crate) mod variables;
 
 use trine_protocol::error::Outcome;

@@ -61,6 +61,7 @@
 //!   cancels, redrives and signals beside them (`workload::transfers`). Some of its topics adopt messages.
 //! - One seed in twelve has jobs with steps, signals and calls, which are sent under a fence, and retried, moved and
 //!   removed in bulk (`workload::workflows`). It also has the commands that no other workload sends (`workload::rare`).
+//! - In both, workers emit events and save progress, and readers follow those jobs as they move (`workload::job_data`).
 //!
 //! Only the worlds of the bank check receives against a model (`workload::moves`).
 //!
@@ -108,6 +109,8 @@
 //!   and in order, and everything arrives after the faults.
 //! - For steps, likewise: no outcome changes, no signal or result is lost, no call is sent twice, no bulk retry runs a
 //!   call that was given up, and every job that waits is woken.
+//! - For the data of jobs: only the newest delivery writes, each event is stored once and all readers see it at the same
+//!   offset, and every value comes back as it was stored, also after a move, a repair or a restore.
 //! - For old logs: their messages stay or stay acknowledged, and no group serves before its barrier.
 //! - For damage: a damaged body ends no node and is repaired in the end, and a rebuild gives up no write.
 //!   One world of the bank damages every copy of a message, and each replica must report that (`faults::last_copy`).

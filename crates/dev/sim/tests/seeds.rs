@@ -17,7 +17,8 @@ use trine_primitives::marks::Rare;
 use trine_primitives::testing::short_or_full;
 use trine_protocol::Command;
 use trine_protocol::command::AnsweredBy;
-use trine_sim::{BANK, Case, MODELLED, Options, Report, Swarm, fault_names};
+use trine_replica::Timing;
+use trine_sim::{BANK, Case, MODELLED, Mistakes, Options, Report, Swarm, fault_names};
 
 /// How many rare branches a run of hundreds of seeds may miss.
 const MARKS_MISSED_MAX: usize = 12;
@@ -25,6 +26,8 @@ const MARKS_MISSED_MAX: usize = 12;
 const RERUN_EVERY: u64 = 100;
 /// How many seeds are tried for a planted bug. The rarest bugs take a few thousand.
 const SEARCHED_SEEDS_MAX: u64 = 10_000;
+/// How many seeds are tried until workflows have reached what a test is about.
+const SEARCHED_WORKFLOWS_MAX: u64 = 200;
 
 fn from_environment(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
@@ -265,13 +268,57 @@ fn every_job_gets_its_turn_and_every_move_ends() {
 #[test]
 #[ignore = "simulation: runs until it has tested every rule"]
 fn each_job_is_in_one_place_and_every_transfer_arrives() {
-    check_worlds(&[(Bug::RepeatedBatchStored, 40)], 18);
+    check_worlds(&[(Bug::RepeatedBatchStored, 40)], 21);
 }
 
 #[test]
 #[ignore = "simulation: runs until it has tested every rule"]
 fn steps_keep_their_outcomes_and_every_workflow_ends() {
-    check_worlds(&[(Bug::GivenUpCallRetried, 10)], 9);
+    check_worlds(&[(Bug::GivenUpCallRetried, 10)], 15);
+}
+
+/// Runs seeds of workflows in a world until each of these faults has struck and each of these rules was tested.
+fn check_workflows_in(adjust: fn(&mut Swarm), wanted: &[&str]) {
+    let options = Options { adjust: Some(adjust), ..Options::default() };
+    let mut missing = wanted.to_vec();
+    for seed in 0..SEARCHED_WORKFLOWS_MAX {
+        let report = trine_sim::run(seed, &options);
+        assert_eq!(report.violation, None, "seed {seed}");
+        let is_reached =
+            |name: &str| report.rules.get(name).or(report.faults.get(name)).is_some_and(|count| *count > 0);
+        missing.retain(|name| !is_reached(name));
+        if missing.is_empty() && seed >= short_or_full(3, 30) {
+            return;
+        }
+    }
+    panic!("no seed has reached {missing:?}");
+}
+
+#[test]
+#[ignore = "simulation: runs until values were damaged and restored"]
+fn the_data_of_jobs_outlasts_damage_and_a_restore() {
+    let adjust = |swarm: &mut Swarm| {
+        swarm.use_workflows();
+        swarm.use_damage();
+        (swarm.process.churn, swarm.spares, swarm.disk.rot, swarm.redis) = (None, 0, None, None);
+        swarm.hazards.damaged_bodies = true;
+        swarm.mistakes = Some(Mistakes { restore: true, ..Mistakes::default() });
+    };
+    check_workflows_in(
+        adjust,
+        &["body damaged", "backup restored", "events read after a move", "value read after a move"],
+    );
+}
+
+#[test]
+#[ignore = "simulation: runs until steps have needed several pages"]
+fn steps_with_the_largest_values_are_read_in_pages_and_move() {
+    let adjust = |swarm: &mut Swarm| {
+        swarm.use_workflows();
+        swarm.large_values = true;
+        swarm.bounds = Timing { checkpoint_entries: 50, ..Timing::default() };
+    };
+    check_workflows_in(adjust, &["steps in several pages", "known step left out", "move with outcomes"]);
 }
 
 /// Whether the simulator has to send a command. A new row of the command table counts, unless it is among the reads.

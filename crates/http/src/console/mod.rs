@@ -29,16 +29,17 @@ macro_rules! files {
 /// The name and the text of each file.
 const FILES: &[(&str, &str)] = files! {
     "index.html" "icon.svg" "main.js"
-    "lib/api.js" "lib/cluster.js" "lib/dom.js" "lib/format.js" "lib/jobs.js" "lib/live.js" "lib/queues.js"
-    "lib/route.js" "lib/search.js" "lib/session.js"
+    "lib/api.js" "lib/children.js" "lib/cluster.js" "lib/dom.js" "lib/format.js" "lib/jobs.js" "lib/live.js"
+    "lib/queues.js" "lib/route.js" "lib/search.js" "lib/session.js"
     "parts/basics.js" "parts/chart.js" "parts/data.js" "parts/dialog.js" "parts/icons.js" "parts/jobs.js"
     "parts/shell.js" "parts/table.js"
     "styles/base.css" "styles/parts.css" "styles/views.css"
-    "views/cache.js" "views/causes.js" "views/changes.js" "views/dead-letters.js" "views/finished.js"
-    "views/incidents.js" "views/jobs.js" "views/key.js" "views/locks.js" "views/losses.js" "views/message.js"
-    "views/messages.js" "views/nodes.js" "views/overview.js" "views/policy.js" "views/queue-actions.js" "views/queue.js"
-    "views/queues.js" "views/record.js" "views/schedules.js" "views/sign-in.js" "views/steps.js" "views/task.js"
-    "views/timeline.js" "views/topics.js" "views/verdict.js" "views/waits.js" "views/workers.js"
+    "views/cache.js" "views/causes.js" "views/changes.js" "views/dead-letters.js" "views/events.js"
+    "views/finished.js" "views/incidents.js" "views/jobs.js" "views/key.js" "views/locks.js" "views/losses.js"
+    "views/message.js" "views/messages.js" "views/nodes.js" "views/overview.js" "views/policy.js"
+    "views/queue-actions.js" "views/queue.js" "views/queues.js" "views/record.js" "views/schedules.js"
+    "views/sign-in.js" "views/steps.js" "views/task.js" "views/timeline.js" "views/topics.js" "views/tree.js"
+    "views/verdict.js" "views/waits.js" "views/workers.js"
 };
 
 /// One tag for all files, because they belong together.

@@ -73,7 +73,14 @@ type Move = {
   cause?: string;
   trouble?: string;
 };
-type Profile = { attributes: Record<string, string>; dead_to?: string; trouble?: string; moves: Move[] };
+type Profile = {
+  attributes: Record<string, string>;
+  dead_to?: string;
+  events_to?: string;
+  events?: string[];
+  trouble?: string;
+  moves: Move[];
+};
 type Feed = { kind: string; name?: string; waiting: number; error?: string; sentence: string };
 type Queue = QueueLine & {
   feeds?: Feed[];
@@ -137,6 +144,7 @@ type Step = {
   state: string;
   age_ms: number;
   value?: Data;
+  value_bytes?: number;
   left_ms?: number;
   job?: JobLink;
   reason?: string;
@@ -150,11 +158,17 @@ type Job = {
   result?: Data;
   traceback?: string;
   steps?: Step[];
+  earlier_steps?: number;
   join?: { members: number; done: number; dead: number };
   moved_to?: JobLink;
   /** The console adds this from a search. */
   content?: Found;
 };
+/** An event of a job's stream, or the note that the events up to its offset were `missed`. */
+type StreamEntry = { offset: number; step?: string; value?: Data; restart?: boolean; missed?: number };
+type EventPage = { events: StreamEntry[]; missed: number; after: number; ended: boolean; state: string };
+/** What views/events.js keeps of all pages so far. `isCut`: it has dropped the oldest entries. */
+type FollowedStream = { entries: StreamEntry[]; after: number; isCut: boolean; ended: boolean; state: string };
 type Changed = { messages: number; next?: string };
 type Sent = { id: number; partition?: number };
 
@@ -163,6 +177,8 @@ type JobFilter = Partial<Record<"queue" | "unique" | "task" | "state" | "text" |
   ids?: number[];
   since_ms?: number;
   until_ms?: number;
+  roots?: boolean;
+  parent?: JobLink;
 };
 type JobSummary = JobLink & {
   task?: string;
@@ -193,12 +209,38 @@ type JobRecord = JobSummary & {
   result?: string;
   attempts: AttemptRecord[];
   steps: StepRecord[];
+  earlier_steps?: number;
   children: JobLink[];
   earlier: JobLink[];
 };
 type JobShown = { job?: JobRecord; complete_since_ms: number };
 /** A page of jobs. lib/jobs.js adds the time of its requests so far, and whether it `goesOn` with another. */
 type JobListing = { jobs: JobSummary[]; next?: string; complete_since_ms: number; tookMs: number; goesOn: boolean };
+type ChildCounts = Record<"members" | "sent" | "unfinished" | "dead" | "done", number>;
+/** A job or a map in a tree, as a queue knows it. */
+type ChildJob = JobLink & {
+  state: string;
+  step?: string;
+  place?: number;
+  task?: string;
+  age_ms?: number;
+  children?: ChildCounts;
+  map?: boolean;
+  detached?: boolean;
+  unseen?: boolean;
+};
+type Family = { parent: ChildJob; children: ChildJob[] };
+/** A child with what the history adds. */
+type Branch = ChildJob & Pick<JobSummary, "error" | "sent_ms" | "ended_ms">;
+/**
+ * One level of a tree, from lib/children.js.
+ * - `counts`: of all children, if a queue has listed them.
+ * - `isCut`: there are more than `children`.
+ * - `isMixed`: some may belong to another step.
+ * - `found`: its search of the history.
+ */
+type Level = { children: Branch[]; counts?: ChildCounts; isCut: boolean; isMixed?: boolean; found?: Live<JobListing> };
+type Descendants = { count: number; at_least?: boolean };
 type TaskSample = { at_ms: number; done: number; failed: number; duration_ms?: number; wait_ms?: number };
 type WorkerProcess = {
   instance: string;
@@ -299,6 +341,11 @@ type Answers = {
   "queue/finished": { since_ms: number; jobs: FinishedJob[]; tasks: TaskFigures[] };
   "queue/sources": { queues: string[] };
   "queue/state": Job;
+  "queue/step-value": { value?: Data };
+  "queue/children": Family;
+  "queue/descendants": Descendants;
+  "queue/holdup": { way: ChildJob[] };
+  "queue/events": EventPage;
   "queue/send": Sent;
   "queue/run": unknown;
   "queue/signal": { duplicate: boolean; late: boolean };
@@ -335,3 +382,5 @@ type Answers = {
   "cache/get": { entry?: { value: Data; version: string } };
   "cache/delete": unknown;
 };
+/** What a source of lib/live.js holds for a route. */
+type Kept<R extends keyof Answers> = R extends "queue/events" ? FollowedStream : Answers[R];

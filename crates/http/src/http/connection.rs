@@ -25,6 +25,7 @@ use trine_tls::{FirstByte, PLAIN_REFUSED, Proof, Stream};
 
 use super::HEAD_BYTES_MAX;
 use super::dispatch::{self, Arrival};
+use super::event_source::Body;
 use super::io::WriteTimeout;
 use super::reply::outcome_of;
 use super::service::RestService;
@@ -194,7 +195,7 @@ async fn connection(stream: TcpStream, service: Arc<RestService>, stop: Cancella
     let pass = stream.take_pass();
     let over_tls = matches!(stream, Stream::Tls(_));
     let io = TokioIo::new(WriteTimeout::new(stream, Duration::from_millis(options.write_ms_max)));
-    let arrival = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass, slot };
+    let arrival = Arc::new(Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass, slot });
     let revoked = arrival.revoked(service.gateway().changes());
     let must_close = evicted.run_until_cancelled(revoked);
     let is_upgraded = AtomicBool::new(false);
@@ -205,7 +206,7 @@ async fn connection(stream: TcpStream, service: Arc<RestService>, stop: Cancella
         let under_way = (watch.under_way(), arrival.slot.busy());
         let (stays, stop, is_upgraded) = (stays_open(&request), &stop, &is_upgraded);
         async move {
-            let mut response = dispatch::answer(&service, arrival, watch, request).await;
+            let (mut response, events) = dispatch::answer(&service, arrival, watch, request).await;
             drop(under_way);
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 is_upgraded.store(true, Relaxed);
@@ -216,7 +217,10 @@ async fn connection(stream: TcpStream, service: Arc<RestService>, stop: Cancella
                 response.headers_mut().insert(KEEP_ALIVE, timeout.expect("a number is ASCII"));
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("keep-alive"));
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, Infallible>(response.map(|whole| match events {
+                Some(events) => events.into_body(Arc::clone(arrival), watch.clone(), stop.clone()),
+                None => Body::Whole(whole),
+            }))
         }
     });
     let mut of_hyper = http().serve_connection(io, answer);

@@ -22,6 +22,7 @@ use trine_telemetry::metrics::{self, Refused};
 use trine_tls::{Pass, Proof};
 
 use super::connection::LAST_ANSWER_MAX;
+use super::event_source::{self, EventSource};
 use super::gateway::SharedGateway;
 use super::memory::Memory;
 use super::problem::{Part, Problem};
@@ -44,7 +45,7 @@ const ECHO_FRAME_BYTES: usize = 1_024;
 /// thousands that came back every second would take much from the others.
 const RECONNECT_AFTER_MS: u32 = 3_000;
 
-/// The routes that continue or end work on a lock or a delivery, and never wait.
+/// The routes that continue or end work on a lock or a delivery, and wait for a second at most.
 pub(crate) const CONTINUING_WORK: &[&str] = &[
     "/ack",
     "/lock/release",
@@ -58,6 +59,7 @@ pub(crate) const CONTINUING_WORK: &[&str] = &[
     "/v1/queue/decline",
     "/v1/queue/snooze",
     "/v1/queue/progress",
+    "/v1/queue/emit",
     "/v1/queue/steps",
     "/v1/queue/resume-steps",
     "/v1/queue/step",
@@ -140,17 +142,18 @@ impl Arrival {
     }
 }
 
-/// Answers a request, whatever it is.
+/// Answers a request, whatever it is. Server-sent events take the place of the response's body.
 pub(crate) async fn answer(
     service: &RestService,
     arrival: &Arrival,
     disconnect: &Watch,
     request: Request<Incoming>,
-) -> Response<Full<Bytes>> {
+) -> (Response<Full<Bytes>>, Option<Box<EventSource>>) {
     let (mut head, incoming) = request.into_parts();
     if arrival.over_tls {
         head.extensions.insert(Scheme::HTTPS);
     }
+    let mut events = None;
     let answered = async {
         let is_health_check = head.method != Method::POST && ["/healthz", "/readyz"].contains(&head.uri.path());
         if let Some(endpoint) = service.options().sqs.as_ref().filter(|_| !is_health_check) {
@@ -161,6 +164,12 @@ pub(crate) async fn answer(
         match admit(service, arrival, &head, is_health_check) {
             Ok(_) if asks_for_stream => {
                 (stream::accept(&head).unwrap_or_else(v1::error::reply), incoming.is_end_stream())
+            }
+            Ok(admitted) if event_source::is_asked_for(&head) && !service.options().only_health => {
+                let opened = Box::pin(event_source::open(admitted.as_ref().unwrap_or(service), &head)).await;
+                let reply;
+                (reply, events) = opened.unwrap_or_else(|failure| (v1::error::reply(failure), None));
+                (reply, incoming.is_end_stream())
             }
             Ok(admitted) => tokio::select! {
                 biased;
@@ -192,7 +201,7 @@ pub(crate) async fn answer(
         // The rest of the body may still come, where the next request would have to begin.
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    response
+    (response, events)
 }
 
 /// Decides who sends the request. Returns the service for that client, or None for the service of the port itself.
@@ -378,7 +387,7 @@ fn find_route(head: &Parts, only_health: bool) -> Result<Routed, Failure> {
         return reply.map(Routed::Answered);
     }
     if let Some(route) = v1::find(head.uri.path()).filter(|_| !only_health) {
-        let allow = "POST, OPTIONS";
+        let allow = if route.path == v1::events::PATH { "GET, HEAD, POST, OPTIONS" } else { "POST, OPTIONS" };
         return match head.method {
             Method::POST => Ok(Routed::V1(route)),
             Method::OPTIONS => Ok(Routed::Answered(allowed(allow))),
@@ -505,6 +514,9 @@ pub(crate) fn read(bytes: &[u8]) {
     drop((host::check(&head.headers, &[]), origin::check(&head.headers, &[])));
     let Ok(text) = encoding::text(body, &head.headers) else { return };
     let query = head.uri.query().unwrap_or_default();
+    if event_source::is_asked_for(&head) {
+        return drop(v1::events::position(query, &head.headers).map_err(v1::error::reply));
+    }
     match find_route(&head, false) {
         Ok(Routed::Found(route)) => {
             let (arguments, unknown) = check(route, query, &text);

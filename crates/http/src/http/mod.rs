@@ -19,9 +19,9 @@
 //!   test holds its stored part against that of `compat`.
 //! * Every request is answered: its head, its body and the node each have a time limit ([`RestOptions`]). A client that
 //!   stops reading is disconnected.
-//! * Every answer except the console, the documentation and the metrics is JSON, and every error has `detail`. Errors of the node
-//!   also have `code` (the protocol's error) and `outcome`: `refused`, `not_done` (send it again) or `unknown` (it may
-//!   have been executed).
+//! * Every answer except the console, the documentation, the metrics and server-sent events is JSON, and every error has
+//!   `detail`. Errors of the node also have `code` (the protocol's error) and `outcome`: `refused`, `not_done` (send it
+//!   again) or `unknown` (it may have been executed).
 //!
 //! # Decisions that the contract leaves open
 //! * **Bodies that are not UTF-8** (enqueued natively): `message` shows them with U+FFFD, and `message_base64` has the
@@ -54,6 +54,7 @@ pub(super) mod connection;
 pub(super) mod dispatch;
 pub(super) mod docs;
 pub(super) mod encoding;
+mod event_source;
 mod gateway;
 pub(super) mod host;
 pub(super) mod io;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use trine_gateway::{CallOptions, Credentials, new_connection};
+use trine_protocol::cache::refuse_parts;
 use trine_protocol::operations::Call;
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response};
@@ -26,6 +27,7 @@ const ATTEMPTS_MAX: u32 = 50;
 const TOGETHER_MAX: usize = 64;
 
 /// The REST service of a node, shared by all its connections.
+#[derive(Clone)]
 pub(crate) struct RestService {
     gateway: SharedGateway,
     common: Arc<Common>,
@@ -209,7 +211,7 @@ impl RestService {
         let deadline = Duration::from_millis(self.options().deadline_ms + u64::from(wait_ms));
         let answer = self.answer(request, CallOptions::of_connection(connection, deadline), retries);
         match tokio::time::timeout(deadline + Duration::from_millis(DEADLINE_GRACE_MS), answer).await {
-            Ok(result) => result,
+            Ok(result) => result.and_then(refuse_parts),
             Err(_) => Err(Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning())),
         }
     }

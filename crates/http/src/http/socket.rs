@@ -216,7 +216,7 @@ impl AsyncWrite for ClientSocket {
 }
 
 /// Tells when the client is gone.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Watch(Arc<Shared>);
 
 /// A request that the service has not answered yet.
@@ -257,6 +257,11 @@ impl Watch {
             next_pause *= 2;
             self.0.send_ahead();
         }
+    }
+
+    /// Returns once the client has closed its sending side, or the connection has failed.
+    pub(crate) async fn closed(&self) {
+        drop(trine_platform::until_peer_closes(&self.0.stream).await);
     }
 
     /// Whether the client has closed its sending side. Asks the kernel, because the runtime may not know it yet.

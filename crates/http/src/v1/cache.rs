@@ -10,7 +10,7 @@ use trine_protocol::cache::{
 };
 use trine_protocol::limits::{self, CONTENT_TYPE_BYTES_MAX, FILL_MS_MAX, KEY_BYTES_MAX, MULTI_MAX};
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::{KeySet, answer, await_keys, write_key};
+use trine_protocol::operations::{KeySet, answer, await_keys, set_ttl, write_key};
 use trine_protocol::queue::{CacheWrite, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
 use trine_replica::claim::Won;
@@ -211,7 +211,7 @@ routes! {
         example: r#"{"key": "user:1", "ttl_ms": 60000}"#,
         request: ExpireRequest(set: SetTtl) { ..OF_EXISTING; ttl_ms: TTL_MS, "The time to live, from now." },
         answer: WRITTEN,
-        execute: |caller| caller.ask(set).await?.version,
+        execute: |caller| set_ttl(caller.node, set).await?.version,
     }
 
     /// Keeps a key for ever, under a new version. `ConditionFailed` if the key does not exist.
@@ -219,7 +219,7 @@ routes! {
         example: r#"{"key": "user:1"}"#,
         request: OF_EXISTING(set),
         answer: WRITTEN,
-        execute: |caller| caller.ask(set).await?.version,
+        execute: |caller| set_ttl(caller.node, set).await?.version,
     }
 
     /// Writes keys, with values of 2 MiB in all. The answer comes when a majority has them on disk.

@@ -8,7 +8,9 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 use serde::de::IgnoredAny;
+use serde_json::json;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 
 use crate::http::body;
@@ -18,7 +20,7 @@ use crate::http::unknown::{NAME_CHARS_MAX, nearest_of};
 use super::Route;
 use super::common::RAW;
 use super::cursor::Cursor;
-use super::input::{FromInput, Input, Parts};
+use super::input::{FromInput, Input, Parts, digits};
 use super::shape::{DATA, Kind, Presence, Rule, Shape};
 
 /// Members of an object that are looked at. More than any shape allows, so that one with too many is noticed.
@@ -49,6 +51,32 @@ pub(crate) fn check(route: &Route, query: &str, body: &str) -> Result<Input, Fai
 /// As [`check()`].
 pub(crate) fn check_call(route: &Route, json: &str, data: &[u8]) -> Result<Input, Failure> {
     Checker { frame_data: Some(data), ..Checker::default() }.check(route, json)
+}
+
+/// Validates a query as an object whose members are strings and integers.
+///
+/// # Errors
+/// `Faults`.
+pub(super) fn check_query(object: Kind, query: &str) -> Result<Input, Failure> {
+    let Kind::Object(shape) = object else { unreachable!("a request is an object") };
+    let mut checker = Checker::default();
+    let mut members = Vec::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8().map(String::from);
+        let (Ok(name), Ok(value)) = (decode(name), decode(value)) else {
+            checker.fault("the query must be UTF-8".into());
+            break;
+        };
+        let value = match shape.find(&name).map(|member| member.kind) {
+            // As a string, a wrong number would get the advice to leave out quotes that it does not have.
+            Some(Kind::Integer { .. }) => digits(&value).map_or(json!([]), |number| json!(number)),
+            _ => json!(value),
+        };
+        members.push(format!("{}:{value}", json!(name)));
+    }
+    let input = checker.value(object, &mut Cursor::new(&format!("{{{}}}", members.join(","))));
+    if checker.faults.is_empty() { Ok(input) } else { Err(Failure::Faults(checker.faults)) }
 }
 
 /// The kind of a member with this name, or what is wrong with the name.

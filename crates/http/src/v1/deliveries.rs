@@ -97,7 +97,7 @@ answers! {
         id?: NUMBER, "The id of the removed message." => result.as_ref().ok();
         error?: ERROR => refusal(result);
     };
-    ACKED_BATCH = AckedBatch(results: Each<u64>) {
+    pub(super) ACKED_BATCH = AckedBatch(results: Each<u64>) {
         failed: FAILED => failed(results);
         *results: RESULT.list(), "One for each receipt.";
     };

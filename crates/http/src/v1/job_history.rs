@@ -5,13 +5,14 @@ use trine_protocol::limits::{
 };
 use trine_protocol::operations;
 use trine_protocol::queue::{
-    AttemptRecord, JobFilter, JobPlace, JobRecord, JobRecordShown, JobsFound, Retention, SearchJobs, SetRetention,
-    ShowJobRecord, ShowRetention, StepRecord, TaskSample, TaskTraffic, TasksShown,
+    AttemptRecord, JobFilter, JobPlace, JobRecord, JobRecordShown, JobsFound, Lineage, Retention, SearchJobs,
+    SetRetention, ShowJobRecord, ShowRetention, StepRecord, TaskSample, TaskTraffic, TasksShown,
 };
 
 use super::common::{ID, NAME, OF_QUEUE, QUEUE};
 use super::form::{FLAG, Form, NUMBER, TEXT, choice, nonempty, range};
 use super::jobs::TIME_MS;
+use super::shape::Rule;
 use super::steps::{KIND, STATE};
 
 pub(super) const QUEUE_OR_PARTITION: Form = NAME.about("Its queue, or its partition such as `orders#1`.");
@@ -34,7 +35,10 @@ requests! {
         schedule?: NAME, "Only those that this schedule has sent.";
         since_ms?: NUMBER, "Only those sent at this time or later, in milliseconds since 1970.";
         until_ms?: NUMBER, "Only those sent before this time.";
-    };
+        roots?: FLAG, "Only those without a parent." => filter.lineage = bool::then_some(roots, Lineage::Roots);
+        parent?: PARENT, "Only the children of this job." => filter.lineage = Some(Lineage::ChildrenOf(parent));
+    } where Rule::NotBoth("roots", "parent");
+    PARENT = ParentJob(job: JobPlace) { queue: QUEUE_OR_PARTITION; id: NUMBER, "Its id." };
 }
 
 answers! {
@@ -86,6 +90,7 @@ answers! {
         result?: TEXT, "The result that it has stored or reported.";
         attempts: ATTEMPT.list(), "Oldest first: the first and the last ones, up to 50.";
         steps: STEP.list(), "In the order in which they were stored.";
+        earlier_steps?: NUMBER, "Present if `steps` has only the newest ones: how many are left out.";
         children: LINK.list(), "The jobs that it has called, and the first members of its join.";
         earlier: LINK.list(), "Where it was before it moved here.";
     };

@@ -4,20 +4,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trine_protocol::Error;
-use trine_protocol::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, PARTITIONS_MAX, TTL_MS_MAX, WAIT_MS_MAX};
-use trine_protocol::operations::{self, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT};
+use trine_protocol::limits::{
+    BATCH_MAX, EVENT_STEP_BYTES_MAX, JOIN_MEMBERS_MAX, PARTITIONS_MAX, TTL_MS_MAX, WAIT_MS_MAX,
+};
+use trine_protocol::operations::{self, Job, Joined, MemberPage};
 use trine_protocol::placement::partition_name;
 use trine_protocol::queue::{
-    Held, Hold, JobPlace, JobState, JoinLine, LimitBy, ListMembers, MemberLine, QueueReceipt, ShowJobs, Snooze,
+    Held, Hold, JobPlace, JobState, JoinLine, LimitBy, ListMembers, MemberLine, SaveProgress, ShowJobs, Snooze,
     Snoozed, Submit, WhichJob,
 };
 use trine_runtime::clock;
 
-use super::common::{DELIVERY, ENCODING, ID, NAME, PARTITION, QUEUE, RECEIPT, TTL_MS, read_receipt};
-use super::form::{DATA, FLAG, Form, NUMBER, TEXT, choice, plain, range};
+use super::common::{ENCODING, ID, NAME, PARTITION, QUEUE, RECEIPT, TTL_MS, read_receipt};
+use super::form::{DATA, FLAG, Form, NUMBER, TEXT, choice, plain, range, text};
 use super::node::Caller;
 use super::queries::COURSE;
-use super::send::{JOIN_RULE, KEEP_MS, MESSAGE, ORDER_KEY, SENT, TENANT, UNIQUE, UNIQUE_KEY, make_unique};
+use super::send::{CHILD, JOIN_RULE, KEEP_MS, MESSAGE, ORDER_KEY, SENT, TENANT, UNIQUE, UNIQUE_KEY, make_unique};
 use super::shape::{Kind, Rule};
 use super::steps::STEP;
 use super::trace;
@@ -25,7 +27,8 @@ use super::trace;
 pub(super) const TIME_MS: Form = plain(Kind::Integer { min: 0, max: TTL_MS_MAX as i64 });
 pub(super) const STATE: Form =
     choice("JobState", &["waiting", "delayed", "running", "dead", "done", "cancelled", "replaced", "removed", "gone"]);
-const IN_PARTITION: Form = range(0, PARTITIONS_MAX - 1).about("The partition that `send` has named; an id needs it.");
+pub(super) const IN_PARTITION: Form =
+    range(0, PARTITIONS_MAX - 1).about("The partition that `send` has named; an id needs it.");
 const RESULT: Form = DATA.about("The result that its acknowledgement has stored.");
 
 /// How often a wait for several jobs reads their states. A wait at the leader would have to be set up again for all the
@@ -64,7 +67,7 @@ requests! {
     MEMBER = MemberMessage(member: Submit) {
         queue?: NAME, "By default that of the join." => member.enqueue.queue = queue;
         keep_ms?: KEEP_MS;
-        ..MESSAGE;
+        ..CHILD;
     };
 }
 
@@ -74,7 +77,7 @@ answers! {
         *partition?: PARTITION;
         was: STATE, "Its state before." => was.name();
     };
-    JOIN = JoinProgress(join: JoinLine) {
+    pub(super) JOIN = JoinProgress(join: JoinLine) {
         members: NUMBER, "All members.";
         sent: NUMBER, "Those that were sent.";
         unfinished: NUMBER, "Those that are waiting, delayed or running.";
@@ -99,6 +102,8 @@ answers! {
         join?: JOIN, "Present if it is a join." => job.shown.join;
         steps?: STEP.list(), "Present if it has steps. Their values need the permission `queue:take`."
             => Some(job.shown.steps().to_vec()).filter(|steps| !steps.is_empty());
+        earlier_steps?: NUMBER, "Present if `steps` has only the newest ones: how many are left out."
+            => job.shown.run.as_ref().and_then(|run| run.earlier_steps);
         progress?: DATA, "What its worker has saved last.";
         result?: RESULT;
     };
@@ -181,15 +186,19 @@ routes! {
     /// Saves the progress of a delivery, unless another worker has the job or it is cancelled.
     changes "/v1/queue/progress" {
         example: r#"{"queue": "jobs", "receipt": "a-c", "progress": {"json": {"page": 7}}}"#,
-        request: ProgressRequest(delivery: QueueReceipt, progress: Bytes, keep_ms: u64) {
-            ..DELIVERY;
-            *progress: DATA, "Python reads it as JSON.";
-            *keep_ms = PROGRESS_MS_DEFAULT: TTL_MS, "How long it stays; by default a week.";
+        request: ProgressRequest(save: SaveProgress) {
+            queue: QUEUE;
+            receipt: RECEIPT => save.receipt = read_receipt(receipt, &mut save.queue);
+            progress: DATA, "Python reads it as JSON." => save.value = progress;
+            keep_ms?: TTL_MS, "How long it stays; by default as long as the job.";
+            number?: NUMBER, "Counts the saves of this delivery, from 1. One that comes after a higher one is dropped.";
+            step?: text(EVENT_STEP_BYTES_MAX), "The `step` of the events whose code would go on from here. No restart voids them."
+                => save.step = Some(step);
         },
         answer: ProgressSaved(id: u64) { *id: ID },
         execute: |caller| {
-            let id = delivery.receipt.id;
-            caller.ask(operations::progress_steps(caller.ring()?, delivery, progress, keep_ms)).await?;
+            let id = save.receipt.id;
+            caller.ask(save).await?;
             id
         },
     }

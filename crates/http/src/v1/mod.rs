@@ -6,7 +6,7 @@
 //! that `check` validates a request against and `describe` writes as JSON Schema. To add a route, add it to the
 //! `routes!` of its service.
 //!
-//! The routes for queues are adapters of [`trine_protocol::operations`].
+//! The routes for queues are adapters of [`trine_protocol::operations`]. One of them also answers `GET`: see `events`.
 //!
 //! # Invariants
 //! * A request gets 422 if and only if it breaks its schema. What the cluster refuses is 409: see `error`.
@@ -25,6 +25,7 @@ mod declare;
 
 mod cache;
 mod check;
+mod children;
 mod clock;
 mod cluster;
 mod common;
@@ -33,6 +34,7 @@ mod cursor;
 mod deliveries;
 pub(crate) mod describe;
 pub(crate) mod error;
+pub(crate) mod events;
 mod figures;
 mod form;
 mod history;
@@ -101,6 +103,8 @@ const TABLE: &[&[Route]] = &[
     losses::ROUTES,
     jobs::ROUTES,
     steps::ROUTES,
+    children::ROUTES,
+    events::ROUTES,
     manage::ROUTES,
     profile::ROUTES,
     job_history::ROUTES,

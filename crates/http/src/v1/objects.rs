@@ -8,6 +8,7 @@ use trine_protocol::queue::{
     TopicDescribed, TopicLine, Workers,
 };
 
+pub use super::events::value_on_one_line;
 use super::form::Shown;
 use super::json::Encoding;
 use super::{history, job_history, queries, search, topics, workers};

@@ -3,7 +3,7 @@
 use trine_protocol::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX, NAME_BYTES_MAX};
 use trine_protocol::operations;
 use trine_protocol::queue::{
-    CancelMove, Header, MoveCancelled, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource,
+    CancelMove, Header, JobEnd, MoveCancelled, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource,
 };
 
 use super::common::{NAME, QUEUE};
@@ -30,11 +30,19 @@ words! {
     };
 }
 
+words! {
+    END = JobEnd(JobEnd) { Dead => "dead", Cancelled => "cancelled", Done => "done" };
+}
+
 requests! {
     pub(super) SETTINGS = Settings(settings: Vec<Setting>) {
         ..CHANGES;
         dead_to?: text(NAME_BYTES_MAX), "The declared queue to which dead letters move; if empty, they stay."
             => settings.push(Setting::DeadTo(dead_to));
+        events_to?: text(NAME_BYTES_MAX), "The topic to which the ends of jobs are published; if empty, none."
+            => settings.push(Setting::EventsTo(events_to));
+        events?: END.list_of(1, JobEnd::ALL.len()), "The ends that are published; by default all."
+            => settings.push(Setting::Events(events));
         attributes?: ATTRIBUTES, "Sets these attributes. The others stay." => set_attributes(settings, attributes);
         remove_attributes?: ATTRIBUTE_NAME.list_of(0, ATTRIBUTES_MAX), "Removes these attributes first."
             => remove_first(settings, remove_attributes);
@@ -68,6 +76,10 @@ answers! {
         attributes: ATTRIBUTES, "Texts that clients have stored with the queue.";
         dead_to?: NAME, "The queue to which dead letters move.";
         trouble?: TEXT, "Why that queue has refused the last one.";
+        events_to?: NAME, "The topic to which the ends of jobs are published."
+            => profile.events.as_ref().map(|events| events.to.clone()).filter(|to| !to.is_empty());
+        events?: END.list(), "The ends that are published, if that was ever set."
+            => profile.events.as_ref().map(|events| events.states.clone());
         moves: MOVE.list(), "The last moves of ready messages, newest first.";
     };
 }

@@ -54,6 +54,11 @@ requests! {
             "At most 4 KiB in all, or each in a batch. The request's `traceparent` and `tracestate` are added.";
         ..OPTIONS_IF_ANY => job.enqueue.options;
     };
+    pub(super) CHILD = ChildMessage(job: Submit) {
+        ..MESSAGE;
+        detached?: FLAG, "It goes on when its parent is cancelled or removed."
+            => if detached { *job = std::mem::take(job).detached() };
+    };
     BATCH_JOB = BatchJob(job: Submit) { ..MESSAGE; unique?: UNIQUE => make_unique(job, unique); keep_ms?: KEEP_MS };
     OPTIONS = Options(options: EnqueueOptions) {
         priority?: range(0, PRIORITY_MAX as u32), "Higher ones are delivered first; by default 0.";

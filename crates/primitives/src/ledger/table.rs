@@ -57,6 +57,7 @@ tables! {
     24 ProfileBytes "attribute_bytes", "bytes of attributes and moves of this group's queues", TooLarge 0, "remove attributes or delete queues";
     25 StepBytes "step_bytes", "bytes of jobs' steps in this group", QueueFull 1_000, "finish or purge jobs that have steps";
     26 Subscriptions "topic_subscriptions", "subscriptions to this group's topics", TooLarge 0, "unsubscribe queues";
+    27 JobDataBytes "job_data_bytes", "bytes of jobs' data on disk in this group", QueueFull 1_000, "finish or purge jobs that have data";
     // These evict and never refuse.
     16 Marks "marks", "marks of partitions in this group", Internal 0, "";
     17 PreviousGrants "previous_grants", "previous grants in this group", Internal 0, "";

@@ -187,7 +187,7 @@ fn may_revive(engine: &Engine, id: Index, is_named: bool) -> bool {
     let key_is_free = jobs.unique_keys.holder_of_same_key(store, id).is_none();
     key_is_free
         && !jobs.joins.lacks_member(store, id)
-        && (is_named || !(store.is_outdated(id) || store.is_given_up(id)))
+        && (is_named || !(store.is_outdated(id) || store.is_given_up(id) || jobs.joins.has_fixed_outcome(store, id)))
 }
 
 /// The wait of the message at this position, for a rate; 0 stands for all at once.

@@ -118,6 +118,9 @@ pub(super) fn store_copy(
         let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, task, ..JobOptions::default() };
         engine.store.job_options.insert(id, options);
     }
+    if super::submit::is_detached(&engine.store, &message) {
+        engine.store.update_link(id, |link| link.is_detached = true);
+    }
     if let Some(key) = copy.unique_key {
         take_unique_key(engine, at, id, key, conflict);
     }

@@ -56,6 +56,8 @@ pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: M
     // Deliveries cannot block a queue without limits, so this saves asking for each message.
     let is_unlimited = engine.jobs.allowance(queue) == u64::MAX;
 
+    let may_have_orphans = engine.jobs.joins.has_work_now();
+
     let mut delivered: Vec<DeliveredMessage> = Vec::with_capacity(count_max.min(queue.deliverable() as usize));
     // The rules for suspects and declines know a consumer by its name. SQS gives all its clients the same one.
     let consumer = if mode.is_receive { "" } else { dequeue.consumer.as_str() };
@@ -82,6 +84,16 @@ pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: M
             continue;
         };
 
+        // The members of a cancelled join take many entries to remove, and none may start meanwhile.
+        if may_have_orphans && engine.jobs.joins.is_orphan(&engine.store, id) {
+            engine.cancel_child(id);
+            parked += 1;
+            // An undeclared queue vanishes with its last message.
+            if engine.store.queues.name(slot).is_none() {
+                break;
+            }
+            continue;
+        }
         // With a dead-letter queue, a message dies here instead of at its last timeout: see `Engine::time_out`.
         if has_dead_letter_queue && engine.store.deliveries_exhausted(id) {
             engine.leave_ready(slot, id);

@@ -79,6 +79,9 @@ pub(crate) fn store_message(
     store.counts.enqueued += 1;
     let task = message.task(&store.rules);
     engine.monitor.sent(store, slot, id, task.as_deref());
+    if store.profiles.has_events() {
+        engine.jobs.endings.note_sent(store, id, message, task.as_ref().map(|task| task.name.as_str()));
+    }
 
     let unchosen = store.note_task_defaults(id, message.body);
     let mut due = None;
@@ -212,6 +215,9 @@ fn check_queue_accepts(
     if queue.features.is_none() {
         return Ok(());
     }
+    if store.profiles.has_events() && message.via != Via::Ending {
+        engine.jobs.endings.check_room(store, &queue.name)?;
+    }
     if queue.passes_messages_on() {
         check_can_pass_on(engine, slot, message)?;
     }
@@ -224,7 +230,7 @@ fn check_queue_accepts(
         return Err(Error::new(ErrorCode::QueueDraining, why).retry_after(RETRY_AFTER_MS));
     }
     // The limits of a partitioned queue are those of each partition.
-    if queue.policy().partitions > 1 {
+    if queue.policy().partitions > 1 || (message.has_room && queue.policy().overflow == Overflow::Reject) {
         return Ok(());
     }
     check_queue_has_room(engine, slot, message, replaces)
@@ -236,12 +242,14 @@ fn check_can_pass_on(engine: &Engine, slot: Slot, message: &NewMessage<'_>) -> R
     let store = &engine.store;
     let queue = &store.queues[slot];
     match message.via {
-        Via::Client | Via::Schedule if queue.is_topic() => engine.jobs.topics.check_publish(store, queue, message),
+        Via::Client | Via::Schedule | Via::Ending if queue.is_topic() => {
+            engine.jobs.topics.check_publish(store, queue, message)
+        }
         // No group could see a circle of topics, in which a message would multiply for ever.
         Via::Topic | Via::Move if queue.is_topic() => {
             Err(invalid(format!("'{}' is a topic, and messages move only to queues: name a queue", queue.name)))
         }
-        Via::Schedule | Via::Topic if store.rules.uses_streams => {
+        Via::Schedule | Via::Topic | Via::Ending if store.rules.uses_streams => {
             if queue.len() >= UNPARTITIONED_MAX {
                 return Err(queue_full(format!(
                     "the partitions of queue '{}' have yet to take its last messages",

@@ -1,10 +1,10 @@
-//! The commands for the history of jobs. None of them changes a job.
+//! The commands for the history of jobs. None of them changes the state of a job.
 
 use std::sync::Arc;
 
 use trine_primitives::ids::At;
 use trine_protocol::queue::{
-    AttemptsReported, EraseHistory, HistoryErased, ReportAttempts, RetentionSet, SetRetention,
+    AttemptsReported, EraseHistory, HistoryErased, Receipt, ReportAttempts, RetentionSet, SetRetention,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -85,6 +85,7 @@ impl Handle for EraseHistory {
             None => (0, newest),
         };
         let erasure = Erasure { index: at.index, queue: self.queue.clone(), first, last };
+        engine.jobs.steps.erase_streams(&self.queue, first, last);
         engine.record_erasure(&erasure);
         engine.store.remember_erasure(erasure);
         Ok(HistoryErased::default())
@@ -98,7 +99,18 @@ impl Handle for ReportAttempts {
         for report in &self.reports {
             engine.monitor.histories.count_report(&queue, report, at.elapsed_ms);
             engine.record_report(&queue, report);
+            if !report.traceback.is_empty() && is_last_delivery(&engine.store, &queue, report.receipt) {
+                engine.jobs.steps.save_traceback(&engine.store, report.receipt, &report.traceback);
+            }
         }
         Ok(AttemptsReported::default())
     }
+}
+
+/// Whether a job of this queue can keep the traceback of this delivery. The report may come after the nack.
+fn is_last_delivery(store: &Store, queue: &str, Receipt { id, token }: Receipt) -> bool {
+    store.rules.keeps_job_data
+        && store.is_live(id)
+        && *store.queue_of(id).name == *queue
+        && store.delivery_of(id).is_some_and(|delivery| delivery.token == token)
 }

@@ -6,8 +6,8 @@
 use trine_primitives::ids::{At, Index};
 use trine_primitives::refusal::invalid;
 use trine_protocol::queue::{
-    JobPlace, JobState, JobSteps, Nack, Receipt, Signal, Signalled, StepAction, StepChange, StepHistory, StepKind,
-    StepState, TakeStep, UpdateSteps,
+    JobPlace, JobState, JobSteps, Nack, Receipt, ResumeSteps, SMALL_VALUE_BYTES_MAX, Signal, Signalled, StepAction,
+    StepChange, StepHistory, StepKind, StepState, StepsResumed, TakeStep, UpdateSteps,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -32,6 +32,16 @@ impl Handle for TakeStep {
         }
         engine.find_in_flight(&self.queue, self.receipt)?;
         let id = self.receipt.id;
+        if let StepAction::Sent(job) = &self.action {
+            let was_awaited = engine.jobs.steps.awaits_call(self.receipt, &self.name);
+            let call = Self::new(&self.queue, self.receipt, &self.name, StepAction::Call(job.clone()));
+            let taken = call.handle(engine, at, from);
+            // A late duplicate must not undo the `Call` that has followed it.
+            if !was_awaited {
+                engine.jobs.steps.stop_awaiting_call(id, &self.name);
+            }
+            return taken;
+        }
         // A job that expired in a sleep would be left half done.
         engine.store.clear_ttl(id);
         let local_callee = match &self.action {
@@ -41,8 +51,20 @@ impl Handle for TakeStep {
         };
         let position = engine.jobs.steps.count_of(id);
         engine.jobs.steps.take(&engine.store, self, local_callee)?;
-        if matches!(self.action, StepAction::Run(_)) {
+        // A worker may wait for a job that another parent has sent, which then must not cancel it.
+        if let Some(callee) = local_callee.filter(|_| engine.store.rules.cancels_children)
+            && engine.jobs.steps.is_polled(id, &self.name)
+        {
+            engine.store.update_link(callee, |link| link.is_detached = true);
+        }
+        if let StepAction::Run(value) = &self.action {
             engine.record(id, |_| What::StepRan(self.name.clone()));
+            if value.len() > SMALL_VALUE_BYTES_MAX && engine.store.rules.keeps_job_data {
+                engine.record_step_value(id, &self.name, value);
+            }
+            if engine.jobs.steps.end_events_of_step(self.receipt, &self.name) {
+                engine.changed.push(id);
+            }
         } else if engine.jobs.steps.count_of(id) > position {
             engine.record(id, |_| What::StepBegan(position));
         }
@@ -50,7 +72,7 @@ impl Handle for TakeStep {
             // A restore begins a new generation, and may lack the called job. This tells that case from a removal.
             engine.jobs.steps.note_seen(id, &self.name, at.generation);
             // A job of this group may have ended since it was sent.
-            settle_locally(engine, id, &self.name, |engine, call, called| calls::state_of(engine, call, called));
+            settle_locally(engine, id, &self.name, |engine, call, called| engine.state_of_call(call, called));
         }
         renew_attempts(engine, self.receipt);
         engine.jobs.steps.show_taken(&engine.store, self)
@@ -70,10 +92,12 @@ impl Handle for UpdateSteps {
         let steps = &mut engine.jobs.steps;
         let mut history = StepHistory::default();
         match change {
-            StepChange::Resume => match steps.begin(&engine.store, id) {
-                Ok(()) => history = steps.resume(&engine.store, *receipt),
-                Err(_) => return Ok(StepHistory { wait_ms: ROOM_WAIT_MS, ..history }),
-            },
+            StepChange::Resume => {
+                match steps.check_fits_one_answer(&engine.store, id).and_then(|()| steps.begin(&engine.store, id)) {
+                    Ok(()) => history = steps.resume(&engine.store, *receipt),
+                    Err(_) => return Ok(StepHistory { wait_ms: ROOM_WAIT_MS, ..history }),
+                }
+            }
             StepChange::Fail(failure) => history.steps.push(steps.fail(&engine.store, *receipt, failure)?),
             StepChange::Handle(step) => {
                 steps.handle_failure(&engine.store, *receipt, step)?;
@@ -108,6 +132,24 @@ impl Handle for UpdateSteps {
         engine.store.clear_ttl(id);
         renew_attempts(engine, *receipt);
         Ok(history)
+    }
+}
+
+impl Handle for ResumeSteps {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<StepsResumed, Error> {
+        self.check()?;
+        engine.find_in_flight(&self.queue, self.receipt)?;
+        let steps = &mut engine.jobs.steps;
+        if steps.begin(&engine.store, self.receipt.id).is_err() {
+            let history = StepHistory { wait_ms: ROOM_WAIT_MS, ..StepHistory::default() };
+            return Ok(StepsResumed { history, ..StepsResumed::default() });
+        }
+        let resumed = steps.resume_page(&engine.store, at, self);
+        if steps.restart_unfinished_steps(self.receipt) {
+            engine.changed.push(self.receipt.id);
+        }
+        engine.store.clear_ttl(self.receipt.id);
+        Ok(resumed)
     }
 }
 

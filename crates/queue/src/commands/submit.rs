@@ -26,17 +26,18 @@ use trine_primitives::ids::{At, Index};
 use trine_primitives::refusal::invalid;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{
-    FencedSubmitted, JobSent, Member, MessageState, Overflow, SendJob, Submit, SubmitFenced, Submitted, WhichJob,
+    FencedSubmitted, Header, JobSent, Member, MessageState, Overflow, SendJob, Submit, SubmitFenced, Submitted,
+    WhichJob,
 };
 use trine_protocol::{Error, ErrorCode};
 
 use super::Handle;
 use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::event::JobRef;
-use crate::jobs::steps::is_watched;
+use crate::jobs::steps::{is_watched, link_to_map};
 use crate::lifecycle::{Engine, overflow};
 use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey, Via};
-use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
+use crate::store::job_options::{DeadFlags, JobOptions, Link, MemberKey};
 use crate::store::{Store, StoredState};
 
 /// The time that a leader needs to read a job's body and to commit its task.
@@ -91,6 +92,9 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
     check_suits_queue(engine, job)?;
     if let Some(member) = job.member {
         engine.check_is_join(&member.queue, member.id)?;
+        if job.join.is_some() && engine.jobs.joins.key_of_map(member.id).is_some() {
+            return Err(invalid("a job of a map cannot be a join: let it run a map of its own"));
+        }
         if let Some(first) = engine.jobs.joins.check_member(&engine.store, member_key(member))? {
             return Ok(duplicate_of(engine, first));
         }
@@ -116,9 +120,14 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
     engine.store.marks.check_accepts(queue, job.partition_key)?;
 
     let first_ms = first_sent_ms(engine, at, succession.replaces);
-    let (message, join_ttl_ms) = message_to_store(engine, at, job, first_ms);
+    let (mut message, join_ttl_ms) = message_to_store(engine, at, job, first_ms);
+    let is_blocked = job.member.is_some_and(|member| engine.jobs.joins.would_block(member.id));
+    if is_blocked {
+        message.options.get_or_insert_default().delay = Delay::UntilReleased;
+    }
     if let Some(member) = job.member {
         check_spares_join(engine, &message, member.id)?;
+        message.has_room = engine.jobs.joins.has_room_of_dead(&engine.store, member.id);
     }
     let reuses_space_of = prepare_replacement(engine, &message, succession.replaces, id)?;
     let stored = store_message(engine, at, id, &message, reuses_space_of)?;
@@ -138,7 +147,7 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
         engine.jobs.joins.add_join(&engine.store, id, rule, join_ttl_ms);
     }
     if let Some(member) = job.member {
-        engine.jobs.joins.add_member(&engine.store, member_key(member), id);
+        engine.jobs.joins.add_member(&engine.store, member_key(member), id, is_blocked);
     }
     store_job_options(engine, stored_job, job, first_ms, task);
     engine.record_job(id);
@@ -374,12 +383,18 @@ fn take_unique_key(engine: &mut Engine, job: JobRef, queue: &str, unique: &Uniqu
     }
 }
 
+/// Whether a child goes on when its parent leaves undone.
+pub(super) fn is_detached(store: &Store, message: &NewMessage<'_>) -> bool {
+    store.rules.cancels_children && Header::find(message.headers, Header::DETACHED).is_some()
+}
+
 /// Stores the options that the parts need later, unless the job has none.
 fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, first_ms: u64, task: Option<String>) {
     let has_options = job.unique.is_some() || job.keep_ms > 0 || job.join.is_some() || job.member.is_some();
     if !has_options {
         return;
     }
+    let map_key = job.member.and_then(|member| engine.jobs.joins.key_of_map(member.id));
     let options = JobOptions {
         unique: job.unique.map_or("", |unique| unique.key).to_owned(),
         first_ms,
@@ -387,6 +402,10 @@ fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, firs
         member: job.member.map(member_key),
         flags: DeadFlags::default(),
         task,
+        link: Link {
+            is_detached: is_detached(&engine.store, &job.message),
+            ..map_key.map(link_to_map).unwrap_or_default()
+        },
     };
     engine.store.job_options.insert(stored.id, options);
     // Only now is its unique key known to the lifecycle.

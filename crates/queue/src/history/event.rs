@@ -59,6 +59,11 @@ pub enum What {
     Revived,
     /// It is not in its queue any more, and this replica has missed how it left.
     Missing,
+    /// The start of a large result of the function with this name.
+    StepValue {
+        name: String,
+        start: String,
+    },
 }
 
 /// A job as it was sent.
@@ -94,6 +99,13 @@ pub struct Ending {
     pub steps: Vec<StepRecord>,
     pub members: Vec<JobPlace>,
     pub moved_to: Option<JobPlace>,
+    /// The number of its steps before `steps`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub earlier_steps: usize,
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// An order to delete the history of the jobs with ids from `first` to `last`.
@@ -154,7 +166,7 @@ impl Batch {
     pub fn bytes(&self) -> usize {
         let long_values = |event: &Event| match &event.what {
             What::Sent(sent) => sent.body.len(),
-            What::Result(result) => result.len(),
+            What::Result(text) | What::StepValue { start: text, .. } => text.len(),
             What::Reported(report) => report.bytes(),
             What::Ended { ending: Some(ending), .. } => (ending.steps.len() + ending.members.len()) * EVENT_BYTES,
             _ => 0,

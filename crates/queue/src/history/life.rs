@@ -32,6 +32,8 @@ pub struct Life {
     steps_began_ms: BTreeMap<usize, u64>,
     /// By name.
     functions_ended_ms: BTreeMap<String, u64>,
+    /// The starts of their large results.
+    large_values: BTreeMap<String, String>,
     /// When it has left its queue.
     pub left_ms: Option<u64>,
     /// The time of its last event.
@@ -88,6 +90,9 @@ impl Life {
             What::StepRan(name) => {
                 self.functions_ended_ms.entry(name).or_insert(at_ms);
             }
+            What::StepValue { name, start } => {
+                self.large_values.entry(name).or_insert(start);
+            }
             What::Result(result) => self.record.result = result,
             What::Reported(report) => drop(self.reports.insert(report.receipt.token, (at_ms, *report))),
             What::Ended { state, attempts, ending } => {
@@ -121,13 +126,14 @@ impl Life {
         }
     }
 
-    fn end(&mut self, at_ms: u64, state: JobState, Ending { why, steps, members, moved_to }: Ending) {
+    fn end(&mut self, at_ms: u64, state: JobState, Ending { why, steps, members, moved_to, earlier_steps }: Ending) {
         if state != JobState::Dead {
             self.left_ms = Some(at_ms);
         }
         let has_moved = moved_to.is_some();
         self.record.moved_to = moved_to;
         self.record.steps = steps;
+        self.record.earlier_steps = (earlier_steps > 0).then_some(earlier_steps as u32);
         self.record.children = members;
         // A job stays dead when it moves to its dead-letter queue.
         if has_moved && self.record.state == JobState::Dead.name() {
@@ -194,10 +200,13 @@ impl Life {
         let last_failure = record.attempts.iter().rfind(|attempt| !attempt.error.is_empty());
         record.error = last_failure.map(|attempt| attempt.error.clone()).unwrap_or_default();
         let mut steps = std::mem::take(&mut record.steps);
-        for (position, step) in steps.iter_mut().enumerate() {
+        for (position, step) in (record.earlier_steps.unwrap_or(0) as usize..).zip(&mut steps) {
             step.began_ms = self.steps_began_ms.get(&position).copied().unwrap_or(0);
             if let Some(ended_ms) = self.functions_ended_ms.get(&step.name).filter(|_| step.kind == StepKind::Run) {
                 step.ended_ms = *ended_ms;
+                if let Some(start) = self.large_values.remove(&step.name) {
+                    step.value = start;
+                }
             }
         }
         if !self.has_values {
@@ -241,6 +250,13 @@ impl Life {
     }
 }
 
+/// What a record has of a step's result.
+pub(crate) fn start_of_value(value: &str) -> String {
+    // One more character, so that the cut is marked.
+    let start = &value[..value.ceil_char_boundary(REASON_BYTES_MAX + 1)];
+    cut(&text_of(start.as_bytes()), REASON_BYTES_MAX)
+}
+
 /// A step as the queue shows it at this time.
 pub fn step_record(line: StepLine, now_ms: u64) -> StepRecord {
     let mut step = StepRecord::default();
@@ -255,8 +271,10 @@ pub fn step_record(line: StepLine, now_ms: u64) -> StepRecord {
     step.state = if has_failed { StepState::Failed } else { line.state };
     step.name = line.name;
     step.kind = line.kind;
-    let value = if step.state == StepState::Failed { failure_of(&line.value) } else { text_of(line.value.as_bytes()) };
-    step.value = cut(&value, REASON_BYTES_MAX);
+    step.value = match step.state {
+        StepState::Failed => cut(&failure_of(&line.value), REASON_BYTES_MAX),
+        _ => start_of_value(&line.value),
+    };
     step.job = line.job;
     step
 }

@@ -23,6 +23,7 @@ mod query;
 pub(crate) mod retention;
 
 pub use event::{Batch, Ending, Erasure, Event, Point, Sent, Start, What};
+pub(crate) use life::start_of_value;
 pub use life::{Life, step_record};
 pub use query::{Gap, Merged, Part, Position, Query, Scope, abridge, is_unfinished, merge};
 pub use retention::Retentions;

@@ -105,6 +105,7 @@ impl Query {
             && meets(&filter.task, &job.task)
             && meets(&filter.schedule, &job.schedule)
             && (filter.accepts_state(&job.state) || (is_unfinished(&filter.state) && is_unfinished(&job.state)))
+            && filter.lineage.as_ref().is_none_or(|lineage| lineage.accepts(job.parent.as_ref()))
             && job.sent_ms >= filter.since_ms
             && (filter.until_ms == 0 || job.sent_ms < filter.until_ms)
             && (filter.text.is_empty() || has_text(job, &filter.text))

@@ -2,6 +2,7 @@
 
 use trine_primitives::ids::Index;
 use trine_protocol::Error;
+use trine_protocol::limits::STEPS_SHOWN_MAX;
 use trine_protocol::queue::{
     About, Cause, JobBrief, JobMoves, JobRun, JobShown, JobState, JobsShown, ShowJobs, Suspicion, WhichJob,
 };
@@ -29,8 +30,12 @@ pub(crate) fn show(engine: &Engine, now: Instants, name: &str, job: &WhichJob) -
     }
     let queue = store.queue_of(id);
     let message_state = queue.state_of(id).expect("the job is in its queue");
-    let steps = jobs.steps.show(store, id, now.log_ms).unwrap_or_default().steps;
-    let run = JobRun { terms: store.reported_terms(queue, id), steps };
+    let earlier_steps = jobs.steps.count_of(id).saturating_sub(STEPS_SHOWN_MAX);
+    let run = JobRun {
+        terms: store.reported_terms(queue, id),
+        steps: jobs.steps.show(store, id, now.log_ms, earlier_steps).unwrap_or_default().steps,
+        earlier_steps: (earlier_steps > 0).then_some(earlier_steps as u32),
+    };
     let has_run = run != JobRun::default();
     let moves = match jobs.moves.previous_ids(id) {
         Some(earlier) => Some(Box::new(JobMoves { to: None, earlier })),

@@ -9,9 +9,11 @@
 //! | `invariants` | whether the state agrees with itself |
 
 pub(crate) mod census;
+pub(crate) mod children;
 pub(crate) mod explain;
 pub(crate) mod feeds;
 pub(crate) mod invariants;
+pub(crate) mod job_data;
 pub(crate) mod jobs;
 pub(crate) mod queries;
 pub(crate) mod rank;

@@ -8,6 +8,7 @@ use trine_primitives::ledger::Usage;
 use trine_protocol::queue::JobState;
 
 use super::keys::{HeldSlotKey, LimitKey};
+use super::steps::calls::CallKey;
 use crate::request::transfer::Work;
 use crate::store::Store;
 use crate::store::side_table::Records;
@@ -40,7 +41,7 @@ pub(crate) enum JobEvent {
     RunNow { was_delayed: bool },
     /// It has become dead.
     Died {
-        /// It is a join, or a member of one.
+        /// It is a join or a member of one, and no dead-letter queue gets it.
         in_join: bool,
     },
     /// It is dead, and about to be redriven.
@@ -76,6 +77,14 @@ pub(crate) enum Effect {
     CountUnmatched { topic: String, count: u64 },
     /// End the subscription of this topic and this queue.
     Unsubscribe((String, String)),
+    /// Cancel this job, whose parent has left undone.
+    CancelChild(Index),
+    /// Cancel the job or the map of this call if it is in this group, and otherwise leave that to the leader.
+    CancelCall { call: CallKey, id: Index },
+    /// Treat any later job or map of this call as a duplicate of the one with this id.
+    RetireCall { call: CallKey, id: Index },
+    /// Keep bulk retries from running this dead job, because its caller has gone on without it.
+    GiveUp(Index),
     /// Tell the leader that there is this work.
     Wake(Work),
 }

@@ -4,10 +4,11 @@
 //! | part | what it keeps |
 //! | --- | --- |
 //! | [`RateLimiter`] | how much of its rate each queue, key or tenant has used, and holds |
-//! | [`Steps`] | the stored results, sleeps and waits of a job |
+//! | [`Steps`] | the steps of a job, its progress, its traceback and its stream of events |
 //! | [`Tombstones`] | how jobs have ended |
 //! | [`UniqueKeys`] | the job that holds each unique key, and the rerun that is next |
-//! | [`Joins`] | jobs that wait for other jobs |
+//! | [`Joins`] | jobs that wait for other jobs, and the maps of steps |
+//! | [`Endings`] | the ends of jobs that have yet to be published |
 //! | [`HeldSlots`] | cancelled jobs that count in the limits until their workers have stopped |
 //! | [`BackgroundTasks`] | work on a whole queue that takes several entries |
 //! | [`Schedules`] | recurring messages |
@@ -28,6 +29,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+pub(crate) mod endings;
 pub(crate) mod event;
 pub(crate) mod held_slots;
 pub(crate) mod joins;
@@ -43,6 +45,7 @@ pub(crate) mod tombstones;
 pub(crate) mod topics;
 pub(crate) mod unique_keys;
 
+use endings::Endings;
 use event::Part;
 use held_slots::HeldSlots;
 use joins::Joins;
@@ -75,6 +78,7 @@ pub(crate) struct Jobs {
     pub(crate) schedules: Schedules,
     pub(crate) streams: Streams,
     pub(crate) topics: Topics,
+    pub(crate) endings: Endings,
     pub(crate) moves: Moves,
 }
 
@@ -94,7 +98,7 @@ pub struct JobTotals {
 }
 
 impl Jobs {
-    pub(crate) const PARTS: usize = 11;
+    pub(crate) const PARTS: usize = 12;
 
     /// The parts, in the order in which they get each event and handle their timers.
     ///
@@ -113,9 +117,23 @@ impl Jobs {
             schedules,
             streams,
             topics,
+            endings,
             moves,
         } = self;
-        [rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, streams, topics, moves]
+        [
+            rate_limiter,
+            steps,
+            tombstones,
+            unique_keys,
+            joins,
+            held_slots,
+            tasks,
+            schedules,
+            streams,
+            topics,
+            endings,
+            moves,
+        ]
     }
 
     /// The same, for reading.
@@ -132,9 +150,23 @@ impl Jobs {
             schedules,
             streams,
             topics,
+            endings,
             moves,
         } = self;
-        [rate_limiter, steps, tombstones, unique_keys, joins, held_slots, tasks, schedules, streams, topics, moves]
+        [
+            rate_limiter,
+            steps,
+            tombstones,
+            unique_keys,
+            joins,
+            held_slots,
+            tasks,
+            schedules,
+            streams,
+            topics,
+            endings,
+            moves,
+        ]
     }
 
     /// Whether the group has stored anything that needs the feature level of jobs.
@@ -163,12 +195,13 @@ impl Jobs {
 
     /// Keeps the result of a job for its caller, even if a worker of a dead-letter queue has done it. False if it has none.
     pub(crate) fn keep_result(&mut self, store: &Store, id: Index, value: &[u8], is_cached: bool) -> bool {
-        self.steps.results.keep(store, id, self.moves.shown_unique_key(store, id), value, is_cached)
+        self.joins.keep_result(store, id, value)
+            || self.steps.results.keep(store, id, self.moves.shown_unique_key(store, id), value, is_cached)
     }
 
     /// Whether a job stays in its queue when it dies, even if the queue has a dead-letter queue.
     pub(crate) fn stays_when_dead(&self, store: &Store, id: Index) -> bool {
-        moves::stays_when_dead(store, id, self.joins.involves(store, id))
+        moves::stays_when_dead(store, id, self.joins.keeps_dead(store, id))
     }
 
     /// Adds a restored job to the indexes that have an entry for each job. Call this in the order of the ids. It is

@@ -1,7 +1,7 @@
 //! Sends the events of jobs to the parts, and performs the effects that they return.
 //!
 //! An effect can cause further events, for example when the end of a job wakes its caller. The recursion is shallow,
-//! because no effect ends a job that others wait for, except by its time to live.
+//! because the end of a job only marks its children, and the next entries cancel them.
 
 use trine_primitives::ids::Index;
 use trine_protocol::queue::{JobState, Receipt};
@@ -10,6 +10,7 @@ use super::Engine;
 use crate::jobs::Jobs;
 use crate::jobs::event::{Effect, Effects, JobEvent, JobRef};
 use crate::jobs::keys::HeldSlotKey;
+use crate::request::transfer::CallState;
 use crate::store::losses::LossKind;
 
 impl Engine {
@@ -19,7 +20,7 @@ impl Engine {
     /// ignore it. With a loop, a batch of plain messages costs a sixth more instructions.
     #[inline(always)]
     pub(crate) fn emit(&mut self, job: JobRef, event: JobEvent) {
-        const { assert!(Jobs::PARTS == 11, "each part needs a line here") };
+        const { assert!(Jobs::PARTS == 12, "each part needs a line here") };
         self.emit_to::<0>(job, event);
         self.emit_to::<1>(job, event);
         self.emit_to::<2>(job, event);
@@ -31,6 +32,7 @@ impl Engine {
         self.emit_to::<8>(job, event);
         self.emit_to::<9>(job, event);
         self.emit_to::<10>(job, event);
+        self.emit_to::<11>(job, event);
     }
 
     #[inline(always)]
@@ -74,6 +76,15 @@ impl Engine {
                 Effect::Wake(work) => {
                     self.new_work.insert(work);
                 }
+                Effect::CancelChild(id) => self.cancel_child(id),
+                Effect::CancelCall { call, id } => {
+                    // Without an id, only the leader can tell which group has the job.
+                    let has_ended = id != 0 && self.cancel_call(&call, id) == CallState::GivenUp;
+                    let effects = self.jobs.steps.note_try(call, has_ended);
+                    self.perform(effects);
+                }
+                Effect::RetireCall { call, id } => self.jobs.steps.results.retire(&self.store, call, id),
+                Effect::GiveUp(id) => self.give_up(id),
                 Effect::EndDelay(id) => self.end_delay(id),
                 Effect::Reject { id, note } => self.reject(id, note, self.store.time.now.elapsed_ms),
             }
@@ -99,8 +110,9 @@ impl Engine {
 
     /// Makes a job ready if it waits for its steps and one of them is due.
     pub(crate) fn wake_if_due(&mut self, id: Index) {
+        self.changed.push(id);
         let slot = self.store.slot_of(id);
-        if self.jobs.steps.can_resume(&self.store, id) && self.store.queues[slot].delayed.contains(&id) {
+        if self.store.queues[slot].delayed.contains(&id) && self.jobs.steps.can_resume(&self.store, id) {
             self.leave_state(slot, id);
             self.requeue_retry(id, self.store.time.now);
         }

@@ -102,8 +102,11 @@ impl Engine {
         if is_in_queue(state) { Ok((id, state)) } else { Err(no_such_job(queue, job, state)) }
     }
 
-    /// Checks that a job is in its queue, and is a join.
+    /// Checks that a job is in its queue, and is a join, or that the id is that of a map which takes members.
     pub(crate) fn check_is_join(&self, queue: &str, id: Index) -> Result<(), Error> {
+        if self.jobs.joins.queue_of_map(id) == Some(queue) && self.jobs.joins.takes_members(id) {
+            return Ok(());
+        }
         self.find_live_job(queue, &WhichJob::Id(id))?;
         if !self.jobs.joins.is_join(id) {
             return Err(invalid(format!("job {id} of queue '{queue}' was not sent as a join")));

@@ -9,6 +9,7 @@
 //! | `states` | a message becomes ready, delayed or dead, or leaves its queue |
 //! | `deliveries` | a delivery begins and ends |
 //! | `events` | sends events to the parts, and performs their effects |
+//! | `children` | cancels the children of a job that has left undone |
 //! | `timers` | handles what is due at the start of each entry |
 //! | `overflow` | drops messages under `DropOldest` |
 //! | `tasks` | works on the background tasks |
@@ -20,6 +21,7 @@
 //! # Invariants
 //! - Between two calls a message is in exactly one state, or in transit. A function that leaves it in none says so.
 
+mod children;
 mod deliveries;
 mod events;
 pub(crate) mod lookup;
@@ -59,6 +61,8 @@ pub(crate) struct Engine {
     // Output for the replica.
     /// The jobs that have died or left their queue in the current entry.
     pub(crate) ended: Vec<(Index, JobState)>,
+    /// The jobs that have got an event, or perhaps the outcome of a step, in the current entry.
+    pub(crate) changed: Vec<Index>,
     /// The messages that were removed since the replica last took this list.
     pub(crate) removed: Vec<Index>,
     /// How far the last command has come, if it needs another entry.

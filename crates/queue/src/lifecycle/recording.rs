@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use trine_primitives::ids::Index;
-use trine_protocol::limits::RECORDED_BYTES_MAX;
+use trine_protocol::limits::{RECORDED_BYTES_MAX, STEPS_SHOWN_MAX};
 use trine_protocol::queue::{AttemptReport, JobPlace, JobState};
 use trine_task_formats::text_of;
 
 use super::Engine;
-use crate::history::{Batch, Ending, Erasure, Event, Point, Retentions, Sent, Start, What, step_record};
+use crate::history::{
+    Batch, Ending, Erasure, Event, Point, Retentions, Sent, Start, What, start_of_value, step_record,
+};
 use crate::request::NewMessage;
 use crate::store::bitmap::Bitmap;
 
@@ -160,6 +162,13 @@ impl Engine {
         }
     }
 
+    /// Notes the start of a function's result, of which the queue will have less at the job's end.
+    pub(crate) fn record_step_value(&mut self, id: Index, name: &str, value: &str) {
+        if self.may_have_history(id) && self.keeps_values(id) {
+            self.record(id, |_| What::StepValue { name: name.to_owned(), start: start_of_value(value) });
+        }
+    }
+
     /// Notes a worker's report. Its job may have left the queue.
     pub(crate) fn record_report(&mut self, queue: &Arc<str>, report: &AttemptReport) {
         if self.recorder.retentions.is_some() {
@@ -184,14 +193,17 @@ impl Engine {
         let Self { store, jobs, .. } = &*self;
         let queue = store.queue_of(id);
         let mut ending = Ending { why, ..Ending::default() };
-        if let Some(shown) = jobs.steps.show(store, id, store.time.now.log_ms) {
+        ending.earlier_steps = jobs.steps.count_of(id).saturating_sub(STEPS_SHOWN_MAX);
+        if let Some(shown) = jobs.steps.show(store, id, store.time.now.log_ms, ending.earlier_steps) {
             let has_values = self.keeps_values(id);
-            for (line, details) in shown.steps.into_iter().zip(jobs.steps.details_of(id)) {
+            for (line, failures) in shown.steps.into_iter().zip(jobs.steps.failures_of(id).skip(ending.earlier_steps)) {
                 let mut step = step_record(line, store.time.now.elapsed_ms);
-                step.failures = details.failures;
+                step.failures = failures;
                 if !has_values || step.job.as_ref().is_some_and(|called| !self.queue_keeps_values(&called.queue)) {
                     step.value.clear();
                 }
+                // The id of a map is that of no job.
+                step.job.take_if(|_| jobs.steps.is_map(id, &step.name));
                 ending.steps.push(step);
             }
         }

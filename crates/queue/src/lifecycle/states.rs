@@ -12,6 +12,7 @@ use crate::history::What;
 use crate::jobs::event::{JobEvent, JobRef};
 use crate::jobs::held_slots::HeldSlot;
 use crate::jobs::keys::HeldSlotKey;
+use crate::jobs::tombstones::describe_end;
 use crate::scheduling::Origin;
 use crate::store::attributes::Attributes;
 use crate::store::delivery::Marks;
@@ -86,14 +87,23 @@ impl Engine {
         }
         let has_just_failed = last_attempt.is_some_and(|attempt| attempt.ended_ms == elapsed_ms);
         self.record_end(id, JobState::Dead, || Cause::Dead { reason, note: note.clone() }.to_string());
+        self.publish_end(id, JobState::Dead, || Cause::Dead { reason, note: note.clone() }.to_string());
         self.monitor.ended(&mut self.store, slot, id, JobState::Dead, has_just_failed);
         self.monitor.changes.note(id);
         self.enter_dead(slot, id, DeadLetter { reason, note, since_ms: elapsed_ms });
         self.store.queues[slot].traffic.died += 1;
         self.store.counts.buried += 1;
         self.ended.push((id, JobState::Dead));
-        let in_join = self.jobs.joins.involves(&self.store, id);
+        if self.store.rules.copies_dead_joins && self.jobs.joins.is_join(id) {
+            self.store.update_link(id, |link| link.is_copied = true);
+        }
+        let leaves_map = self.jobs.joins.leaves_when_dead(&self.store, id);
+        let in_join = !leaves_map && self.jobs.joins.keeps_dead(&self.store, id);
         self.emit(JobRef { id, slot }, JobEvent::Died { in_join });
+        if leaves_map {
+            self.store.job_options.update(&id, |options| options.member = None);
+            self.give_up(id);
+        }
     }
 
     /// Lists a message among the dead ones, without telling the parts.
@@ -235,13 +245,14 @@ impl Engine {
         }
         // A late acknowledgement of its last delivery must not remove it now.
         self.store.unindex_body(slot, id);
+        let is_blocked = self.jobs.joins.is_waiting(id) || self.jobs.joins.is_blocked_member(&self.store, id);
         let queue = &mut self.store.queues[slot];
         if let Some(delivery) = queue.deliveries.get_mut(id) {
             delivery.make_void();
             *delivery.marks_mut() = Marks::default();
         }
         let time = &self.store.time;
-        let due = if self.jobs.joins.is_waiting(id) {
+        let due = if is_blocked {
             Some(Deadline::never(time.duration_clock()))
         } else if wait_ms > 0 {
             Some(time.deadline_after(at.into(), wait_ms))
@@ -302,6 +313,36 @@ impl Engine {
 
     /// The same with a reason for the job's history, where `end` does not say enough.
     fn remove_because(&mut self, id: Index, end: JobState, why: &str) {
+        if self.store.profiles.has_events() {
+            self.publish_removal(id, end, why);
+        }
+        self.remove_unpublished(id, end, why);
+    }
+
+    /// Notes the end of a job for the topic of its queue, if that has one.
+    fn publish_end(&mut self, id: Index, state: JobState, reason: impl FnOnce() -> String) {
+        if self.store.profiles.has_events() {
+            let effects = self.jobs.endings.add(&self.store, (id, state), reason, self.monitor.histories.task(id));
+            self.perform(effects);
+        }
+    }
+
+    #[inline(never)]
+    fn publish_removal(&mut self, id: Index, end: JobState, why: &str) {
+        let reason = || if why.is_empty() && end != JobState::Done { describe_end(end) } else { why }.to_owned();
+        match end {
+            JobState::Done | JobState::Cancelled => self.publish_end(id, end, reason),
+            // The death of a job was its end, and a replacement goes on in its place.
+            JobState::Removed if !self.store.is_in_state(id, MessageState::Dead) => {
+                self.publish_end(id, JobState::Cancelled, reason);
+            }
+            _ => {}
+        }
+    }
+
+    /// Removes a message without publishing that, as for one that has only moved.
+    #[inline]
+    pub(super) fn remove_unpublished(&mut self, id: Index, end: JobState, why: &str) {
         self.record_end(id, end, || why.to_owned());
         let message = self.store.messages[id];
         let slot = message.slot;
@@ -328,6 +369,10 @@ impl Engine {
 
     /// Removes a message without its worker's word. If it is in flight under a limit, it keeps holding its slot.
     pub(crate) fn revoke(&mut self, id: Index, end: JobState) {
+        self.revoke_because(id, end, "");
+    }
+
+    pub(super) fn revoke_because(&mut self, id: Index, end: JobState, why: &str) {
         if let Some(held) = HeldSlot::of(&self.store, id) {
             if let Some(evicted) = self.jobs.held_slots.next_to_evict() {
                 self.release_slot(&evicted);
@@ -335,7 +380,7 @@ impl Engine {
             let key = HeldSlotKey { queue: self.store.queue_of(id).name.to_string(), id };
             self.jobs.held_slots.insert(key, held);
         }
-        self.remove_message(id, end);
+        self.remove_because(id, end, why);
     }
 
     /// Removes a job because a new one with its unique key takes over.

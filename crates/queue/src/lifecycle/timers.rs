@@ -26,6 +26,7 @@ impl Engine {
     pub(crate) fn expire(&mut self, now: Instants) -> usize {
         self.store.time.now = now;
         self.ended.clear();
+        self.changed.clear();
         let timed_out = self.end_timeouts(now);
         for clock in Clock::ALL {
             self.end_delays(clock, now);

@@ -39,7 +39,7 @@ impl Engine {
             if has_arrived(id) {
                 // The job has taken along its wish for a tombstone.
                 self.store.job_options.update(&id, |options| options.keep_ms = 0);
-                self.remove_message(id, JobState::Removed);
+                self.remove_unpublished(id, JobState::Removed, "");
             } else if is_purged {
                 self.remove_message(id, JobState::Removed);
                 self.store.counts.purged += 1;

@@ -8,8 +8,8 @@ use trine_primitives::ids::{At, Index};
 use super::Engine;
 use crate::jobs::moves::DEAD_LETTERS;
 use crate::jobs::topics::SubscriptionKey;
-use crate::request::NewMessage;
 use crate::request::transfer::{Move, MoveKind, Work};
+use crate::request::{NewMessage, Via};
 use crate::store::losses::LossKind;
 use crate::store::table::Slot;
 
@@ -29,6 +29,7 @@ impl Engine {
             work.extend(partitioned.map(|queue| to_partitions(&queue.name)));
             work.extend(jobs.topics.due_work());
             work.extend(jobs.steps.due_work());
+            work.extend(jobs.endings.due_work());
             work.extend(jobs.moves.traces.due_targets().map(|queue| Work::Traces { queue: queue.clone() }));
             work.extend(
                 store
@@ -64,7 +65,7 @@ impl Engine {
     pub(crate) fn pass_on(&mut self, at: At, slot: Slot, id: Index, message: &NewMessage<'_>) {
         if !self.store.queues[slot].is_topic() {
             self.new_work.insert(to_partitions(message.queue));
-        } else if !self.jobs.topics.publish(&self.store, at, id, message) {
+        } else if !self.jobs.topics.publish(&self.store, at, id, message) && message.via != Via::Ending {
             let mut reason = "a topic keeps nothing for later subscribers".to_owned();
             if self.store.rules.names_unrouted_key {
                 reason += &format!(", and the last routing key was '{}'", message.routing_key());

@@ -89,6 +89,8 @@ pub(crate) enum Via {
     Schedule,
     Topic,
     Move,
+    /// It tells of the end of a job.
+    Ending,
 }
 
 /// A message to store.
@@ -103,6 +105,8 @@ pub(crate) struct NewMessage<'a> {
     pub(crate) is_checked: bool,
     /// A transfer brings it to a queue that has run empty, so it needs no room in any quota or in the group.
     pub(crate) is_admitted: bool,
+    /// It takes the room of a dead job of its map, so it needs none in its queue.
+    pub(crate) has_room: bool,
     /// The subscriptions that want it, if it is for a topic and they were found for its whole batch.
     pub(crate) route: Option<&'a [u64]>,
     pub(crate) headers: &'a [Header],
@@ -119,6 +123,7 @@ impl<'a> NewMessage<'a> {
             via: Via::Client,
             is_checked: false,
             is_admitted: false,
+            has_room: false,
             route: None,
             headers: &[],
             wire: enqueue,

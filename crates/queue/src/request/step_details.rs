@@ -1,15 +1,16 @@
 //! The part of a step that no client sees. Records store it, and it travels with a job that moves.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
+use trine_protocol::queue::{JobPlace, LargeValue};
 
 /// What a step has from feature level 5.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct StepDetails {
     /// How often its function has failed, and the token of the last delivery in which it has.
     pub(crate) failures: u32,
     pub(crate) failed_by: u64,
     pub(crate) failure: Failure,
-    /// The job has gone on without this step, so its deliveries do not wait for it.
+    /// The job has gone on without this step, or has yet to reach it, so its deliveries do not wait for it.
     pub(crate) is_ignored: bool,
     /// See [`trine_protocol::queue::StepEntry::abandoned`].
     pub(crate) is_abandoned: bool,
@@ -21,6 +22,51 @@ pub(crate) struct StepDetails {
     pub(crate) seen_in: u16,
     /// Several deliveries have set out to send that job. One whose worker has stalled may still do so, at any time.
     pub(crate) may_be_resent: bool,
+    /// Its result, if that is on disk. From feature level 7.
+    #[serde(default)]
+    pub(crate) large: Option<LargeValue>,
+    #[serde(default)]
+    pub(crate) call: CallDetails,
+}
+
+/// Leaves out the last fields while they have their defaults, so that an older replica writes the same record.
+impl Serialize for StepDetails {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        use serde::ser::SerializeTuple;
+
+        let has_call = self.call != CallDetails::default();
+        let has_large = has_call || self.large.is_some();
+        let mut fields = serializer.serialize_tuple(9 + usize::from(has_large) + usize::from(has_call))?;
+        fields.serialize_element(&self.failures)?;
+        fields.serialize_element(&self.failed_by)?;
+        fields.serialize_element(&self.failure)?;
+        fields.serialize_element(&self.is_ignored)?;
+        fields.serialize_element(&self.is_abandoned)?;
+        fields.serialize_element(&self.is_failure_unseen)?;
+        fields.serialize_element(&self.watched_key)?;
+        fields.serialize_element(&self.seen_in)?;
+        fields.serialize_element(&self.may_be_resent)?;
+        if has_large {
+            fields.serialize_element(&self.large)?;
+        }
+        if has_call {
+            fields.serialize_element(&self.call)?;
+        }
+        fields.end()
+    }
+}
+
+/// What a call has from feature level 7.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CallDetails {
+    /// The queue to which a node may be sending its job; empty once the step has that job.
+    pub(crate) target: String,
+    /// It waits for a map instead of a job.
+    pub(crate) is_map: bool,
+    /// The position of the first outcome of that map which the caller does not have yet.
+    pub(crate) next_place: u32,
+    /// That map, while it waits for room for its jobs.
+    pub(crate) opened: Option<JobPlace>,
 }
 
 /// What becomes of a step's failure.

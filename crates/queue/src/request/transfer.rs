@@ -4,11 +4,14 @@
 //! The log stores the steps, and nodes of different versions exchange all of these types. So the rules for formats
 //! apply: no variant is renamed, and a new field goes last, with a default.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::Error;
-use trine_protocol::queue::{EnqueueOptions, JobPlace, JobSteps, MoveTask, MovingMessage, WhichJob};
+use trine_protocol::queue::{
+    EnqueueOptions, JobPlace, JobState, JobSteps, LargeValue, MoveTask, MovingMessage, StepLine, WhichJob,
+};
 
 use super::step_details::StepDetails;
 
@@ -23,8 +26,33 @@ pub enum Work {
     Traces { queue: String },
     /// Asks what has become of the jobs that steps have sent to this queue.
     Calls { queue: String },
+    /// Cancels the jobs that steps have sent to this queue, and whose callers have left undone.
+    Cancels { queue: String },
+    /// Publishes the ends of jobs.
+    Endings(Outbox),
     /// Asks by how much transfers have put an identity over its quota in another group.
     Quota { identity: Identity, group: u32 },
+}
+
+/// Names the ends of a group's jobs that go to one topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Outbox {
+    /// The topic.
+    pub to: String,
+    /// Who has set it on the jobs' queues, and so publishes.
+    pub identity: Identity,
+}
+
+/// A job's end, which waits in an outbox until its topic has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ending {
+    pub(crate) queue: String,
+    pub(crate) id: Index,
+    pub(crate) state: JobState,
+    pub(crate) task: String,
+    pub(crate) tenant: String,
+    pub(crate) attempts: u32,
+    pub(crate) reason: String,
 }
 
 /// One reason for which jobs leave one queue.
@@ -82,8 +110,56 @@ pub(crate) struct JobRecord {
     #[serde(default)]
     pub(crate) is_given_up: bool,
     /// It is dead only of its result. From feature level 6.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) is_result_unstored: bool,
+    /// The number of its [`Piece`]s. From feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pieces: Option<u32>,
+    /// It is a dead join, which stays at the source. It then has a number of `pieces`, which is 0. From feature level 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_copy: bool,
+}
+
+/// What a stream knows of a part of its job that has emitted: see `jobs::steps::restarts`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Emitter {
+    /// The token of the delivery whose events count; 0 if that attempt is over.
+    pub(crate) token: u64,
+    /// The stream's newest offset at the last bookmark of this part; 0 for none.
+    pub(crate) bookmark: u64,
+    /// Whether it has emitted since that bookmark and its last restart.
+    pub(crate) has_events: bool,
+}
+
+/// A part of a job's data that is sent ahead of the job: see `jobs::steps::moving`. From feature level 7.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Piece {
+    /// The job's id at the source.
+    pub(crate) job: Index,
+    pub(crate) position: u32,
+    pub(crate) kind: PieceKind,
+    /// Its value on disk at the source.
+    pub(crate) value: Option<LargeValue>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PieceKind {
+    Step(StepLine, Box<StepDetails>),
+    /// The job has a stream, whose first event follows the offset `dropped`.
+    Stream {
+        dropped: u64,
+        keep_ms: u64,
+    },
+    /// A batch of that stream, up to this offset.
+    Events {
+        last: u64,
+    },
+    /// A step that has emitted events, and may run again.
+    Emitter(String, Emitter),
+    Traceback,
+    Progress {
+        left_ms: Option<u64>,
+    },
 }
 
 /// What the queue or partition that a unique job has left knows about newer edits: see `store::edits`.
@@ -138,6 +214,8 @@ pub(crate) enum Step {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         standings: Vec<(Index, Standing)>,
     },
+    /// At the target: keeps pieces of a batch's jobs, each with the bytes of its value. From feature level 7.
+    Stage { from: u32, id: BatchId, pieces: Vec<(Piece, Bytes)> },
     /// At the source: ends a batch. `other_group` is the target's group, unless that is this one.
     Settle { id: BatchId, verdict: Verdict, other_group: Option<u32> },
     /// At the source: records why a move waits, or that it no longer does.
@@ -176,6 +254,19 @@ pub(crate) enum Step {
     ReleaseResults { queue: String, keys: Vec<String> },
     /// At called jobs: these calls are over, so any later job with one of their keys is a duplicate.
     RetireCalls { queue: String, calls: Vec<OpenCall> },
+    /// At called jobs: cancels those with these unique keys and ids, with 0 for an unknown id. Gives a [`CallState`] for
+    /// each. From feature level 7, as are the following steps.
+    CancelCalls { queue: String, calls: Vec<(String, Index)> },
+    /// At the callers: the calls with these unique keys need no further cancel.
+    EndCancels { queue: String, keys: Vec<String> },
+    /// At a topic: stores the messages of the request, which tell of ends. Gives [`Copied`].
+    PublishEndings { from: u32, stream: u64, numbers: Vec<PublishNumber> },
+    /// At the jobs' group: the topic has the endings up to this number.
+    ConfirmEndings { outbox: Outbox, through: PublishNumber },
+    /// At a job's queue: records why its ending waits, or that it no longer does.
+    ReportEndings { queue: String, error: String },
+    /// At the jobs' group: drops the first endings if their queues have been told to publish elsewhere, or not at all.
+    DropEndings { outbox: Outbox },
 }
 
 /// The result of [`Step::Copy`].
@@ -194,6 +285,9 @@ pub(crate) enum Query {
     Move { of: Move, after: Index, count_max: u32 },
     /// Gives the jobs of a batch as `Vec<Outgoing>`, which is empty if the batch has ended.
     Batch { id: BatchId, with_contents: bool },
+    /// Gives the next pieces of a batch's jobs as `Vec<Piece>`, from this job and position on, with the contents of their
+    /// values. From feature level 7.
+    Pieces { id: BatchId, from: (Index, u32) },
     /// Whether a queue would take a body of this size from a move, or for None from a topic. Gives a [`Target`].
     Target { queue: String, kind: Option<MoveKind>, body_bytes: u32 },
     /// Gives `Option<SubscriptionPage>`, with the contents of its messages.
@@ -217,6 +311,10 @@ pub(crate) enum Query {
     OpenCalls { queue: String, after: String },
     /// At called jobs: gives a [`CallState`] for each.
     CallStates { queue: String, calls: Vec<OpenCall> },
+    /// At the callers: gives the next unique keys and ids to cancel in a queue. From feature level 7.
+    OpenCancels { queue: String, after: String },
+    /// Gives the next [`Ending`]s with their numbers, and whether any up to `after` is left. From feature level 7.
+    Endings { outbox: Outbox, after: PublishNumber },
 }
 
 /// A called job that the leader of its caller's group polls.
@@ -228,6 +326,9 @@ pub(crate) struct OpenCall {
     pub(crate) interest: Interest,
     /// Its key has to be retired when it has ended, because a stalled worker may send it again.
     pub(crate) may_be_resent: bool,
+    /// For a map, the position of the first outcome that the caller lacks. From feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) next_place: Option<u32>,
 }
 
 /// What the caller's group waits for.
@@ -266,6 +367,13 @@ pub(crate) enum CallState {
     },
     /// It is in transit, or its result does not fit into this answer.
     Unknown,
+    /// It is a complete map, whose outcomes from a position on are this JSON. `next` is that of the following page. From
+    /// feature level 7.
+    Outcomes {
+        from: u32,
+        list: String,
+        next: Option<u32>,
+    },
 }
 
 /// What a queue knows of the jobs that an id or a unique key may name.
@@ -334,8 +442,14 @@ pub(crate) struct Outgoing {
     pub(crate) step_details: Vec<StepDetails>,
     pub(crate) is_given_up: bool,
     /// It is dead only of its result. From feature level 6.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) is_result_unstored: bool,
+    /// The number of its [`Piece`]s. From feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pieces: Option<u32>,
+    /// It is a dead join, which stays at the source. It then has a number of `pieces`, which is 0. From feature level 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_copy: bool,
 }
 
 /// A queue as the target of a transfer.

@@ -7,6 +7,7 @@
 //! - A state that was restored from its records continues like the one that wrote them.
 
 mod history;
+mod job_data;
 mod reads;
 
 use std::collections::BTreeSet;
@@ -53,6 +54,7 @@ impl State {
 
     /// Starts an entry. Without this call, a search cannot tell which messages have changed.
     pub fn begin_entry(&mut self, at: At) {
+        self.engine.store.token = at.token();
         self.engine.monitor.changes.begin_entry(at, self.engine.store.first_id(at));
     }
 

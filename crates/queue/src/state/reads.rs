@@ -6,11 +6,11 @@ use std::sync::Arc;
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::{Identity, Payer, Usage};
 use trine_protocol::queue::{
-    About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, Feeds, FindDead, JobShown, JobState, JobsShown,
-    ListFeeds, ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, Peek, PeekedMessage, PutSchedule,
-    QueueHistory, QueueLine, QueueRanking, QueueReceipt, QueueShown, QueueTraffic, RankQueues, ReadTransfer, Receipt,
-    Receive, ScheduleShown, Schedules, SearchMessages, ShowHistory, ShowJobs, TopicDescribed, TopicShown, Topics,
-    WhichJob,
+    About, ChildrenShown, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, Feeds, FindDead, JobShown,
+    JobState, JobsShown, ListFeeds, ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, Peek,
+    PeekedMessage, PutSchedule, QueueHistory, QueueLine, QueueRanking, QueueReceipt, QueueShown, QueueTraffic,
+    RankQueues, ReadTransfer, Receipt, Receive, ScheduleShown, Schedules, SearchMessages, ShowChildren, ShowHistory,
+    ShowJobs, TopicDescribed, TopicShown, Topics, WhichJob,
 };
 use trine_protocol::{Error, Request};
 
@@ -329,6 +329,14 @@ impl State {
     pub fn list_members(&self, ListMembers { queue, id, from }: &ListMembers) -> Result<Members, Error> {
         self.engine.check_is_join(queue, *id)?;
         Ok(self.engine.jobs.joins.list_members(&self.engine.store, *id, *from))
+    }
+
+    /// Jobs or maps with their children.
+    ///
+    /// # Errors
+    /// `InvalidArgument`, `QueuePartitioned`.
+    pub fn show_children(&self, now: Instants, show: &ShowChildren) -> Result<ChildrenShown, Error> {
+        crate::inspect::children::show(&self.engine, now, show)
     }
 
     /// The states of several jobs.

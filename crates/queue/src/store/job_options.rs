@@ -25,12 +25,33 @@ pub(crate) struct JobOptions {
     /// feature level 7 until the leader has read its body.
     #[serde(default)]
     pub(crate) task: Option<String>,
+    #[serde(default)]
+    pub(crate) link: Link,
+}
+
+/// How a job is tied to others, from feature level 7.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Link {
+    /// It goes on when its parent leaves undone.
+    pub(crate) is_detached: bool,
+    /// It is a member of a map.
+    pub(crate) is_mapped: bool,
+    /// For such a member: a hash of the key of the map's step, which is the same if the map is sent again.
+    pub(crate) map_hash: u64,
+    /// For such a member: one of its ancestors blocks an ordering key.
+    pub(crate) is_under_key: bool,
+    /// It is a join that has died, so a dead-letter queue gets a copy of it.
+    pub(crate) is_copied: bool,
+    /// It is such a copy. It has no members, so it never moves to a queue where it would run as the join.
+    pub(crate) is_copy: bool,
 }
 
 impl Serialize for JobOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { unique, first_ms, keep_ms, member, flags, task } = self;
-        if task.is_some() {
+        let Self { unique, first_ms, keep_ms, member, flags, task, link } = self;
+        if *link != Link::default() {
+            (unique, first_ms, keep_ms, member, flags, task, link).serialize(serializer)
+        } else if task.is_some() {
             (unique, first_ms, keep_ms, member, flags, task).serialize(serializer)
         } else if !flags.is_default() {
             (unique, first_ms, keep_ms, member, flags).serialize(serializer)

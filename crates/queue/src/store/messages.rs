@@ -10,7 +10,7 @@ use trine_protocol::queue::{ATTEMPTS_DEFAULT, Attempt, AttemptEnd, BackOff, Dead
 
 use super::Store;
 use super::delivery::{BodyKey, Delivery};
-use super::job_options::Excused;
+use super::job_options::{Excused, Link};
 use super::positions::Position;
 use super::queues::Queue;
 use super::table::Slot;
@@ -135,6 +135,16 @@ impl Store {
     /// Whether a job has done its work, and is dead only because its result cannot be stored.
     pub(crate) fn is_result_unstored(&self, id: Index) -> bool {
         self.job_options.get(&id).is_some_and(|options| options.flags.result_unstored)
+    }
+
+    pub(crate) fn link_of(&self, id: Index) -> Link {
+        self.job_options.get(&id).map(|options| options.link).unwrap_or_default()
+    }
+
+    pub(crate) fn update_link(&mut self, id: Index, change: impl FnOnce(&mut Link)) {
+        let mut options = self.job_options.remove(&id).unwrap_or_default();
+        change(&mut options.link);
+        self.job_options.insert(id, options);
     }
 
     pub(crate) fn mark_result_unstored(&mut self, id: Index) {

@@ -109,6 +109,8 @@ pub(crate) struct Store {
     /// The rules for the current entry.
     pub(crate) rules: Rules,
     pub(crate) time: Time,
+    /// The token of the current entry.
+    pub(crate) token: u64,
 
     // The messages.
     pub(crate) messages: Table<Message>,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_primitives::ledger::{Fill, Identity, Payer, Table, Usage};
 use trine_primitives::record;
 use trine_protocol::Error;
@@ -20,7 +20,7 @@ const ATTRIBUTE_BYTES: usize = 64;
 const MOVE_BYTES: usize = 1_024;
 
 /// A profile with what only the cluster needs to know about it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct StoredProfile {
     pub(crate) profile: Profile,
     /// Who has made the profile grow last, and so pays for it.
@@ -30,14 +30,37 @@ pub(crate) struct StoredProfile {
     /// Who has started the newest move task, and so pays for its copies.
     pub(crate) task_payer: Identity,
     /// The last message that this task has skipped.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub(crate) skipped: Option<u64>,
     /// The task has skipped only messages that it does not want, because they died of another cause.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) only_unwanted: bool,
+    /// Who has set `events`, and so publishes them. From feature level 7.
+    #[serde(default)]
+    pub(crate) events_payer: Option<Identity>,
+}
+
+/// Leaves out the last fields while they have their defaults, so that an older replica writes the same record.
+impl Serialize for StoredProfile {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { profile, identity, dead_payer, task_payer, skipped, only_unwanted, events_payer } = self;
+        if events_payer.is_some() {
+            (profile, identity, dead_payer, task_payer, skipped, only_unwanted, events_payer).serialize(serializer)
+        } else if *only_unwanted {
+            (profile, identity, dead_payer, task_payer, skipped, only_unwanted).serialize(serializer)
+        } else if skipped.is_some() {
+            (profile, identity, dead_payer, task_payer, skipped).serialize(serializer)
+        } else {
+            (profile, identity, dead_payer, task_payer).serialize(serializer)
+        }
+    }
 }
 
 impl StoredProfile {
+    fn has_events(&self) -> bool {
+        self.profile.events.as_ref().is_some_and(|events| !events.to.is_empty())
+    }
+
     fn bytes(&self) -> usize {
         let Profile { attributes, moves, .. } = &self.profile;
         Header::bytes(attributes) + attributes.len() * ATTRIBUTE_BYTES + moves.len() * MOVE_BYTES
@@ -80,9 +103,17 @@ pub(crate) struct Profiles {
     bytes: usize,
     /// Each dead-letter queue, with each queue whose dead messages move to it.
     sources: BTreeSet<(String, String)>,
+    /// The number of queues that publish the ends of their jobs.
+    with_events: usize,
 }
 
 impl Profiles {
+    /// Whether any queue publishes the ends of its jobs.
+    #[inline]
+    pub(crate) fn has_events(&self) -> bool {
+        self.with_events > 0
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
@@ -136,17 +167,19 @@ impl Profiles {
     pub(crate) fn set(&mut self, queue: &str, new: Option<StoredProfile>) {
         if let Some(old) = self.table.remove(&queue.to_owned()) {
             self.bytes -= old.bytes();
+            self.with_events -= usize::from(old.has_events());
             self.sources.remove(&(old.profile.dead_to, queue.to_owned()));
         }
         let Some(new) = new else { return };
         self.bytes += new.bytes();
+        self.with_events += usize::from(new.has_events());
         if let Some(source) = new.source(queue) {
             self.sources.insert(source);
         }
         self.table.insert(queue.to_owned(), new);
     }
 
-    /// Changes a profile, if the queue has one. The change must keep its size and its `dead_to`.
+    /// Changes a profile, if the queue has one. The change must keep its size, its `dead_to` and its `events`.
     pub(crate) fn update(&mut self, queue: &str, change: impl FnOnce(&mut StoredProfile)) {
         self.table.update(&queue.to_owned(), change);
     }
@@ -171,6 +204,7 @@ impl Profiles {
     pub(super) fn rebuild(&mut self) {
         self.bytes = self.count_bytes();
         self.sources = self.list_sources();
+        self.with_events = self.table.iter().filter(|(_, stored)| stored.has_events()).count();
     }
 
     fn count_bytes(&self) -> usize {

@@ -87,7 +87,7 @@ impl<K: Ord + Clone, V: Row> SideTable<K, V> {
         if self.is_empty() { None } else { self.get(&key()) }
     }
 
-    pub(crate) fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> {
+    pub(crate) fn range(&self, range: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         self.rows.range(range)
     }
 

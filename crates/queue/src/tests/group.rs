@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use trine_primitives::ids::At;
 use trine_primitives::ledger::Payer;
+use trine_primitives::record::{Change, body_of};
 use trine_protocol::queue::{BatchMessage, MessageContent, MessageState, Peek, Peeked, PeekedMessage, TransferRead};
 use trine_protocol::{Error, Request, Response};
 
 use super::SwitchRules;
 use super::disk::Disk;
 use crate::transfers::{Next, Stepper};
-use crate::{Answer, Command, Instants, Rules, State};
+use crate::{Answer, Command, Instants, Rules, State, Unread};
 
 /// The date at log time 0.
 pub(super) const DATE_MS: u64 = 7_000;
@@ -22,6 +24,8 @@ pub(super) struct Group {
     pub index: u64,
     pub now_ms: u64,
     pub contents: BTreeMap<u64, BatchMessage>,
+    /// The values of jobs that a checkpoint has written.
+    pub values: BTreeMap<u64, Bytes>,
     /// Whether it is below feature level 4.
     pub is_below_level_4: bool,
     /// Whether it is at feature level 4, unless it `is_below_level_4`.
@@ -36,6 +40,14 @@ impl Group {
     pub(super) fn restart(&mut self) {
         self.state.check_invariants();
         self.disk.checkpoint(&mut self.state);
+        for Change { key, value } in self.state.take_value_changes() {
+            let id = body_of(&key).unwrap();
+            match value {
+                Some(value) => assert_eq!(self.values.insert(id, value.into()), None),
+                None => assert!(self.values.remove(&id).is_some()),
+            }
+        }
+        assert!(self.state.live_values().eq(self.values.keys().copied()));
         self.state = self.disk.restore(self.state.engine.store.capacity);
         self.state.set_below_level_4(self.is_below_level_4);
         self.state.set_budgeted(true);
@@ -55,7 +67,8 @@ impl Group {
             Request::ReadTransfer(read) => {
                 let (result, ids) = self.state.read_transfer(self.now(), &read)?;
                 let content = |id| {
-                    let BatchMessage { body, headers, .. } = self.contents[&id].clone();
+                    let BatchMessage { body, headers, .. } =
+                        self.value_of(id).map_or_else(|| self.contents[&id].clone(), BatchMessage::new);
                     MessageContent { id, body, headers }
                 };
                 let contents = ids.into_iter().map(content).collect();
@@ -63,9 +76,20 @@ impl Group {
             }
             Request::ShowQueue(show) => return Ok(Response::ShowQueue(self.state.show(self.now(), &show.queue))),
             Request::Peek(peek) => return self.peek(&peek).map(Response::Peek),
+            Request::ReadEvents(read) => return self.finish_read(self.state.read_events(self.now(), &read, None)?),
+            Request::ReadJobValue(read) => return self.finish_read(self.state.read_job_value(self.now(), &read)?),
             other => Command::of(other).unwrap(),
         };
-        Ok(self.apply(command)?.into_response().unwrap())
+        let response = self.apply(command)?.into_response().unwrap();
+        self.finish_read(Unread::of(response))
+    }
+
+    fn value_of(&self, id: u64) -> Option<Bytes> {
+        self.state.value_in_memory(id).or_else(|| self.values.get(&id)).cloned()
+    }
+
+    fn finish_read(&self, unread: Unread) -> Result<Response, Error> {
+        unread.finish(&|id| self.value_of(id))
     }
 
     pub(super) fn apply(&mut self, mut command: Command) -> Result<Answer, Error> {
@@ -122,8 +146,11 @@ impl Group {
     pub(super) fn next_entry(&mut self) -> At {
         let Instants { log_ms, elapsed_ms } = self.now();
         self.index += 1;
+        let at =
+            At { index: self.index, log_ms, elapsed_ms, generation: self.generation, token_floor: self.token_floor };
+        self.state.begin_entry(at);
         self.state.expire(log_ms, elapsed_ms);
-        At { index: self.index, log_ms, elapsed_ms, generation: self.generation, token_floor: self.token_floor }
+        at
     }
 
     pub(super) fn in_state(&self, queue: &str, state: MessageState) -> Vec<PeekedMessage> {

@@ -91,7 +91,9 @@ pub(super) fn look(state: &mut State, step: &Step) -> Outcome<String> {
     })
 }
 
-fn describe(Profile { version, created_ms, changed_ms, attributes, dead_to, trouble, moves }: &Profile) -> String {
+fn describe(
+    Profile { version, created_ms, changed_ms, attributes, dead_to, trouble, moves, events: _ }: &Profile,
+) -> String {
     let head = format!("version {version} of {changed_ms} ms, since {created_ms} ms, dead to '{dead_to}' {trouble}");
     let attributes = attributes.iter().map(|Header { name, value }| format!("  {name}: {value:.20}"));
     let moves = moves.iter().map(|MoveTask { task, to, messages, moved, state, trouble, .. }| {

@@ -20,7 +20,7 @@ use super::link::Link;
 use crate::request::transfer::{CallState, Interest, OpenCall, Query, Step};
 
 /// The moves of one job that a poll follows. A dead letter stays after a hundred.
-const MOVES_MAX: usize = 256;
+pub(super) const MOVES_MAX: usize = 256;
 /// The pause after a page without a change, so that a million open calls take a small part of a core.
 const PAGE_PAUSE_MS: u64 = 5;
 /// The pause between two passes doubles after so many without a change. So it is about a quarter of the time waited.
@@ -38,11 +38,13 @@ pub(super) struct CallRunner {
     idle_passes: u32,
     /// The cluster may have been restored, so this pass also reports the jobs that are as expected.
     is_first_pass: bool,
+    /// This pass has taken outcomes of a map, and others may not have fitted into the answer.
+    has_more_outcomes: bool,
 }
 
 impl CallRunner {
     pub(super) fn new(queue: String) -> Self {
-        Self { queue, after: String::new(), idle_passes: 0, is_first_pass: true }
+        Self { queue, after: String::new(), idle_passes: 0, is_first_pass: true, has_more_outcomes: false }
     }
 
     /// There are new calls, whose jobs may end soon.
@@ -70,6 +72,9 @@ impl CallRunner {
             return Ok(Next::Pause(PAGE_PAUSE_MS));
         }
         self.is_first_pass = false;
+        if std::mem::take(&mut self.has_more_outcomes) {
+            return Ok(Next::Pause(0));
+        }
         self.idle_passes = self.idle_passes.saturating_add(1);
         Ok(Next::Retry(self.idle_passes.div_ceil(PASSES_PER_DOUBLING)))
     }
@@ -140,6 +145,7 @@ impl CallRunner {
             changes.extend(keys.zip(states).filter(|(_, state)| *state == CallState::GivenUp));
         }
         if !changes.is_empty() {
+            self.has_more_outcomes |= changes.iter().any(|(_, state)| matches!(state, CallState::Outcomes { .. }));
             link.tell(Step::UpdateCalls { queue: self.queue.clone(), states: changes }).await?;
             self.hurry();
         }

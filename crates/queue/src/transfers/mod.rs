@@ -40,6 +40,8 @@
 //! ones that a restored queue has.
 
 mod calls;
+mod cancels;
+mod endings;
 mod link;
 mod moves;
 #[cfg(any(test, feature = "simulation"))]
@@ -51,6 +53,8 @@ mod upkeep;
 use std::pin::Pin;
 
 use calls::CallRunner;
+use cancels::CancelRunner;
+use endings::EndingRunner;
 use link::Link;
 use moves::MoveRunner;
 #[cfg(any(test, feature = "simulation"))]
@@ -62,7 +66,7 @@ use trine_protocol::queue::{ReadTransfer, TransferRead, WhichJob};
 use trine_protocol::{Error, Request, Response};
 
 use crate::request::transfer::Query;
-pub use crate::request::transfer::{Located, Move, MoveKind, Work};
+pub use crate::request::transfer::{Located, Move, MoveKind, Outbox, Work};
 
 /// The pause after a first failure. It is short, because a consumer may be making room at the target.
 const RETRY_MS_FIRST: u64 = 10;
@@ -130,6 +134,8 @@ enum RunnerKind {
     Move(MoveRunner),
     Subscription(SubscriptionRunner),
     Calls(CallRunner),
+    Cancels(CancelRunner),
+    Endings(EndingRunner),
     Traces { queue: String },
     Quota { identity: Identity, group: u32 },
 }
@@ -141,6 +147,8 @@ impl Runner {
             Work::Move(of) => RunnerKind::Move(MoveRunner::new(of)),
             Work::Subscription { id, queue } => RunnerKind::Subscription(SubscriptionRunner::new(id, queue)),
             Work::Calls { queue } => RunnerKind::Calls(CallRunner::new(queue)),
+            Work::Cancels { queue } => RunnerKind::Cancels(CancelRunner::new(queue)),
+            Work::Endings(outbox) => RunnerKind::Endings(EndingRunner::new(outbox)),
             Work::Traces { queue } => RunnerKind::Traces { queue },
             Work::Quota { identity, group } => RunnerKind::Quota { identity, group },
         };
@@ -162,6 +170,8 @@ impl Runner {
                 RunnerKind::Move(runner) => runner.round(&link).await,
                 RunnerKind::Subscription(runner) => runner.round(&link).await,
                 RunnerKind::Calls(runner) => runner.round(&link).await,
+                RunnerKind::Cancels(runner) => runner.round(&link).await,
+                RunnerKind::Endings(runner) => runner.round(&link).await,
                 RunnerKind::Traces { queue } => upkeep::check_traces(&link, queue).await,
                 RunnerKind::Quota { identity, group } => upkeep::poll_quota(&link, identity, *group).await,
             };

@@ -1,5 +1,5 @@
-//! Reads what the state keeps only on disk: the bodies of messages, and the cache's large values. An answer or a message
-//! that needs one waits here until it is read, and repaired if need be.
+//! Reads what the state keeps only on disk: the bodies of messages, the values of jobs, and the cache's large values. An
+//! answer or a message that needs one waits here until it is read, and repaired if need be.
 //!
 //! | module | job |
 //! | --- | --- |
@@ -99,26 +99,29 @@ impl Bodies {
             WithoutBodies::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
             WithoutBodies::Searched(scan) => scan.unread(),
             WithoutBodies::Transfer(_, ids) => ids.clone(),
+            WithoutBodies::Values(unread) => unread.body_ids(),
         };
         // The state store is read once. A body that is still missing afterwards belongs to a removed message.
         let mut missing = Vec::new();
         if fetched.is_empty() {
             let last_compacted_id = group.last_compacted_id();
-            let compacted = ids.iter().copied().filter(|id| *id <= last_compacted_id);
-            missing.extend(compacted.map(body_key));
+            let is_written_value =
+                |id| id >= record::JOB_VALUE_FIRST && group.machine.queue().value_in_memory(id).is_none();
+            let on_disk = ids.iter().copied().filter(|id| *id <= last_compacted_id || is_written_value(*id));
+            missing.extend(on_disk.map(body_key));
         }
         if !missing.is_empty() {
             mark(Rare::BodyFetched);
             let found = ids.into_iter().filter_map(|id| Some((id, body(id)?))).collect();
             return self.fetch(group, step, missing, FetchFor::Bodies { reply_to, answer, found });
         }
-        let mut response = answer.with_bodies(&body);
-        if let Some(deliveries) = deliveries_of(&mut response) {
+        let mut result = answer.with_bodies(&body);
+        if let Some(deliveries) = result.as_mut().ok().and_then(deliveries_of) {
             for delivery in deliveries {
                 group.machine.queue.learn_task(delivery.id, || task_of(&delivery.body));
             }
         }
-        step.answer(reply_to, Ok(response));
+        step.answer(reply_to, result);
     }
 
     /// Reads records from the state store; [`Self::fetched`] continues.
@@ -142,6 +145,9 @@ impl Bodies {
                 return None;
             }
             let stored = stored.as_ref()?;
+            if id >= record::JOB_VALUE_FIRST {
+                return Some((id, Content::of_value(stored)));
+            }
             let body_bytes = group.machine.queue().body_bytes(id)?;
             let content = Content::from_stored(stored, body_bytes)?;
             Some((id, content))
@@ -150,8 +156,8 @@ impl Bodies {
         match self.fetches.remove(&ticket) {
             Some(FetchFor::Bodies { reply_to, answer, found }) => {
                 let bodies: Contents = found.into_iter().chain(bodies).collect();
-                if bodies.is_empty() && matches!(answer, WithoutBodies::Searched(_)) {
-                    return step.answer(reply_to, Ok(answer.with_bodies(&|_| None)));
+                if bodies.is_empty() && matches!(answer, WithoutBodies::Searched(_) | WithoutBodies::Values(_)) {
+                    return step.answer(reply_to, answer.with_bodies(&|_| None));
                 }
                 if bodies.is_empty() {
                     // A dequeue was executed, but a peek can simply be repeated.

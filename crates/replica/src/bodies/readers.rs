@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use trine_primitives::ids::{Index, Term};
 use trine_primitives::marks::{Rare, mark};
-use trine_primitives::record::body_key;
+use trine_primitives::record::{JOB_VALUE_FIRST, body_key};
 use trine_protocol::queue::{Receipt, Snooze};
 use trine_protocol::{Error, ErrorCode, Request};
 use trine_raft::Piece;
@@ -135,8 +135,13 @@ impl Bodies {
             }
             Some(FetchFor::Bodies { reply_to, .. }) => {
                 let id = read.missing[0];
+                let what = if id >= JOB_VALUE_FIRST {
+                    "a value of the job".to_owned()
+                } else {
+                    format!("the body of message {id}")
+                };
                 let what = format!(
-                    "the body of message {id} is damaged on every replica that answers: start the nodes that are down, \
+                    "{what} is damaged on every replica that answers: start the nodes that are down, \
                      or give the message up with `trine queue cancel`"
                 );
                 step.answer(reply_to, Err(Error::new(ErrorCode::Internal, what)));

@@ -3,8 +3,8 @@
 //! ```text
 //!   a read or the scrub fails ──▶ wanted ──(a peer's copy)──▶ unwritten ──(checkpoint)──▶ writing ──▶ repaired
 //! ```
-//! A message's body and a large value of the cache have the same id and the same bytes on all replicas, and never
-//! change. So any replica that has applied them can send a copy, whatever its role or term. Slabs differ between the
+//! A message's body, a job's value and a large value of the cache have the same id and the same bytes on all replicas,
+//! and never change. So any replica that has applied them can send a copy, whatever its role or term. Slabs differ between the
 //! replicas, and are written again from memory instead.
 //!
 //! # Invariants
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use trine_primitives::ids::Index;
-use trine_primitives::record::{BLOB_FIRST, Change, SLAB_FIRST, body_key};
+use trine_primitives::record::{BLOB_FIRST, Change, JOB_VALUE_FIRST, SLAB_FIRST, body_key};
 use trine_protocol::small_code::CollectByInsert;
 
 use super::{copies, readers, scrub};
@@ -176,6 +176,7 @@ pub(super) fn needs_body(group: &Group, id: Index) -> bool {
     match id {
         SLAB_FIRST.. => group.machine.memory().has_slab(id - SLAB_FIRST),
         BLOB_FIRST..SLAB_FIRST => group.machine.memory().has_blob(id - BLOB_FIRST),
+        JOB_VALUE_FIRST..BLOB_FIRST => group.machine.queue().has_value(id),
         _ => group.machine.queue().body_bytes(id).is_some(),
     }
 }

@@ -2,7 +2,7 @@
 //! show only when its copy is needed.
 
 use trine_primitives::ids::Index;
-use trine_primitives::record::{BLOB_FIRST, SLAB_FIRST};
+use trine_primitives::record::{BLOB_FIRST, JOB_VALUE_FIRST, SLAB_FIRST};
 
 use crate::bodies::Bodies;
 use crate::effect::SnapshotIo;
@@ -28,6 +28,7 @@ struct Pass {
     /// The bodies up to this id are checked.
     after: Index,
     last_message: Index,
+    last_job_value: Index,
     last_blob: Index,
     last_slab: Index,
 }
@@ -37,6 +38,9 @@ impl Pass {
     fn advance(self, id: Index) -> Option<Self> {
         let mut after = id;
         if after >= self.last_message {
+            after = after.max(JOB_VALUE_FIRST);
+        }
+        if after >= self.last_job_value {
             after = after.max(BLOB_FIRST - 1);
         }
         if after >= self.last_blob {
@@ -64,6 +68,7 @@ impl Bodies {
         let pass = scrub.pass.get_or_insert_with(|| Pass {
             after: 0,
             last_message: machine.last_id(),
+            last_job_value: machine.queue().last_value(),
             last_blob: BLOB_FIRST + machine.memory().next_blob() - 1,
             last_slab: SLAB_FIRST + machine.memory().next_slab() - 1,
         });

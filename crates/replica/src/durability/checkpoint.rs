@@ -6,7 +6,7 @@
 //!
 //! The first checkpoint after a message was removed deletes its body there, which frees the space. So acknowledgements
 //! make a checkpoint due as enqueues do: by their bytes, or after a time ([`Timing::remove_us`](crate::Timing))
-//! if there are few. The same holds for outdated values and slabs of the cache.
+//! if there are few. The same holds for the values of jobs, and for outdated values and slabs of the cache.
 //!
 //! **A snapshot for a follower** is read from the state store, by the thread that writes it. To read and encode a
 //! million messages takes longer than an election timeout, so a leader that did so within its turn would have to step
@@ -93,7 +93,7 @@ impl Durability {
         let timing = &group.setup.timing;
         let has_waste = group.machine.memory().has_waste(timing.slabs_slack_bytes);
         let checkpoints = &mut self.checkpoints;
-        if has_waste || !checkpoints.dead_bodies.is_empty() {
+        if has_waste || !checkpoints.dead_bodies.is_empty() || group.machine.queue().has_released_values() {
             checkpoints.dead_since_us.get_or_insert(step.now.mono_us);
         }
         if checkpoints.in_flight.is_some() {
@@ -166,6 +166,7 @@ impl Durability {
         }
         self.checkpoints.in_flight = None;
         group.machine.memory.checkpointed();
+        group.machine.queue.checkpointed();
         self.checkpoints.durable_through = self.checkpoints.bodies_through;
         if compact_to > group.raft.base().index {
             let meta = group.raft.compact(compact_to);

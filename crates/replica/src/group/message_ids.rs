@@ -133,8 +133,11 @@ impl MessageIds {
 }
 
 impl Group {
-    /// The content of a message, if the log still has it.
+    /// The content of a message if the log still has it, or a value of a job that is still in memory.
     pub(crate) fn content(&self, id: Index) -> Option<Content> {
+        if id >= record::JOB_VALUE_FIRST {
+            return self.machine.queue().value_in_memory(id).map(Content::of_value);
+        }
         self.message_ids.content(id, |index| self.raft.entry(index))
     }
 

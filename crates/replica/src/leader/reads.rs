@@ -112,7 +112,11 @@ impl Leadership {
             Request::ShowRetention(show) => Ok(show_retention(group, &show.queue)),
             Request::ShowHistory(show) => show_history(group, step, show),
             Request::ShowJob(show) => return self.show_job(group, step, reply_to, &payer, show),
+            Request::ReadJobValue(_) | Request::ReadEvents(_) => {
+                return self.read_job_data(group, step, reply_to, &payer, request);
+            }
             Request::ShowJobs(show) => queues.show_jobs(show).map(Response::ShowJobs),
+            Request::ShowChildren(show) => queues.show_children(now, show).map(Response::ShowChildren),
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => show_schedule(group, step, show),
             Request::ListSchedules(list) => Ok(list_schedules(group, step, list, &payer)),
@@ -177,7 +181,7 @@ pub(super) fn convert_to_wall_clock(group: &Group, step: &Step, message: &mut Pe
     }
 }
 
-fn answer_or_refuse(step: &mut Step, reply_to: ReplyTo, result: Result<WithoutBodies, Error>) {
+pub(super) fn answer_or_refuse(step: &mut Step, reply_to: ReplyTo, result: Result<WithoutBodies, Error>) {
     match result {
         Ok(answer) => step.answer_with_bodies(reply_to, answer),
         Err(error) => step.answer(reply_to, Err(error)),

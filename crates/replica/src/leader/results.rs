@@ -43,7 +43,7 @@ impl Leadership {
         outcome: &Outcome,
     ) {
         self.tick_index.take_if(|index| *index <= entry.index);
-        self.report_ended_jobs(group, step);
+        self.report_changed_jobs(group, step);
         if let Some(Command::Fire(firing)) = command {
             self.fired(group, step, firing);
         }
@@ -168,7 +168,7 @@ pub(super) fn answer_with_outcome(group: &Group, step: &mut Step, reply_to: Repl
             Err(Error::new(ErrorCode::Internal, "the entry is no command of a client"))
         }
     };
-    step.answer(reply_to, result);
+    step.answer_with_values(reply_to, result);
 }
 
 /// Converts a result to the client's answer.

@@ -44,10 +44,18 @@ impl Content {
         if let Operation::Queue(queue::Command::SendJob(send)) = operation {
             return Some(of_job(send.into_job()));
         }
+        if let Operation::Queue(queue::Command::BeginCall(call)) = operation {
+            return call.job.map(|job| of_job(*job));
+        }
         let enqueue = operation.enqueue_mut()?;
         let body = std::mem::take(&mut enqueue.body);
         let headers = operation.transact().map(|transact| transact.headers.clone()).unwrap_or_default();
         Some(Self { body, headers })
+    }
+
+    /// A value of a job, which has no headers.
+    pub(crate) fn of_value(value: &Bytes) -> Self {
+        Self { body: value.clone(), headers: Vec::new() }
     }
 
     /// The value for the state store.

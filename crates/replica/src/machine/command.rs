@@ -445,6 +445,7 @@ impl Operation {
             Self::Queue(queue::Command::Submit(submit)) => Some(&submit.enqueue),
             Self::Queue(queue::Command::SubmitFenced(fenced)) => Some(&fenced.job.enqueue),
             Self::Queue(queue::Command::SendJob(send)) => Some(&send.job.enqueue),
+            Self::Queue(queue::Command::BeginCall(call)) => call.job.as_ref().map(|job| &job.enqueue),
             Self::HandOff(hand_off) => hand_off.enqueue.as_ref(),
             Self::Transact(_) | Self::Own(_) => self.transact()?.enqueue.as_deref(),
             Self::Queue(_)
@@ -464,6 +465,7 @@ impl Operation {
             Self::Queue(queue::Command::Submit(submit)) => Some(&mut submit.enqueue),
             Self::Queue(queue::Command::SubmitFenced(fenced)) => Some(&mut fenced.job.enqueue),
             Self::Queue(queue::Command::SendJob(send)) => Some(&mut send.job.enqueue),
+            Self::Queue(queue::Command::BeginCall(call)) => call.job.as_mut().map(|job| &mut job.enqueue),
             Self::HandOff(hand_off) => hand_off.enqueue.as_mut(),
             Self::Transact(transact) => transact.enqueue.as_deref_mut(),
             Self::Own(own) => own.steps.as_mut()?.0.enqueue.as_deref_mut(),

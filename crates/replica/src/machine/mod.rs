@@ -591,6 +591,7 @@ impl Machine {
     /// The records that changed since the last call.
     pub fn take_changes(&mut self) -> Vec<Change> {
         let mut changes = self.memory.take_changes();
+        changes.extend(self.queue.take_value_changes());
         changes.extend(self.lock.take_changes());
         changes.extend(self.queue.take_changes());
         changes.extend(self.sessions.take_changes());

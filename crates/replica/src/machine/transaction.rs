@@ -14,6 +14,7 @@ use trine_primitives::ids::At;
 use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::lock::Mode;
+use trine_protocol::operations::PROGRESS_TYPE;
 use trine_protocol::queue::{HandOff, LockStep, RESULT_TYPE, Transact};
 
 use crate::machine::Machine;
@@ -44,6 +45,9 @@ impl Machine {
             self.memory.apply(at, &write);
         }
         let steps = steps?;
+        if let Some(delivery) = transact.if_delivery.as_ref().filter(|_| own.content_type == PROGRESS_TYPE) {
+            self.queue.remove_progress(delivery.receipt.id);
+        }
         Ok(Applied::Transacted(WriteDone { epoch: at.index, sum: own.sum, steps: Some(steps) }))
     }
 

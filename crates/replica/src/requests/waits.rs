@@ -69,8 +69,11 @@ pub(crate) fn cap_wait(request: &mut Request, left_us: u64) {
 
 /// Whether the client can continue the wait through another node.
 pub(super) fn continues_elsewhere(sent: &LeaderRequest) -> bool {
-    // These two only read, so anyone can ask again without a session.
-    let is_read = matches!(sent.request, Request::Observe(_) | Request::ShowJob(_));
+    // These only read, so anyone can ask again without a session.
+    let is_read = matches!(
+        sent.request,
+        Request::Observe(_) | Request::ShowJob(_) | Request::ReadJobValue(_) | Request::ReadEvents(_)
+    );
     sent.waits_at_leader && (!sent.own_session || is_read)
 }
 

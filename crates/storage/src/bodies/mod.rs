@@ -19,7 +19,8 @@
 //! of the live bodies.
 //!
 //! From feature level 3 on, the cache's large values and the slabs of its cells are bodies too, with ids from
-//! [`record::BLOB_FIRST`] on. Their bytes count for the state store, and not for the queues.
+//! [`record::BLOB_FIRST`] on. Their bytes count for the state store, and not for the queues. From level 7, so are the
+//! values of jobs, with ids from [`record::JOB_VALUE_FIRST`] on. Those count for the queues.
 //!
 //! A *bucket* is the 64 ids of one index record. A *cell* is the cache's state of one key, and a *slab* has the cells
 //! that a checkpoint stores together. A snapshot is *staged* while its pieces are collected beside the group's own

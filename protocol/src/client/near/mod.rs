@@ -132,6 +132,12 @@ impl NearCache {
     /// # Errors
     /// Those of [`Client::get`].
     pub async fn get(&self, key: &str) -> Result<Got, Error> {
+        let got = self.get_stored(key).await?;
+        got.check_whole()?;
+        Ok(got)
+    }
+
+    async fn get_stored(&self, key: &str) -> Result<Got, Error> {
         let inner = &self.inner;
         if let Some(got) = inner.hit(key) {
             inner.counts.hits.fetch_add(1, Ordering::Relaxed);

@@ -29,8 +29,10 @@ use trine_protocol::queue::{Ack, AckWhich, Acked, Delivery, Dequeue, Dequeued, E
 use trine_protocol::{Command, Error, ErrorCode, Push, Request, Response, codec};
 
 mod batches;
+mod children;
 mod figures;
 mod history;
+mod job_data;
 mod jobs;
 mod locks;
 mod profiles;
@@ -71,6 +73,8 @@ const _: () = {
             || has(profiles::ANSWERED, *command)
             || has(topics::ANSWERED, *command)
             || has(history::ANSWERED, *command)
+            || has(job_data::ANSWERED, *command)
+            || has(children::ANSWERED, *command)
             || has(jobs::ANSWERED, *command);
         assert!(has_sample, "{}", command.name());
         commands = rest;
@@ -109,6 +113,8 @@ pub(crate) fn all() -> Vec<Sample> {
         profiles::responses(),
         topics::responses(),
         history::responses(),
+        job_data::responses(),
+        children::responses(),
     ]
     .concat()
     {
@@ -327,6 +333,8 @@ fn of_queues() -> impl Iterator<Item = (&'static str, RequestHeader, Request)> {
         .chain(profiles::requests())
         .chain(topics::requests())
         .chain(history::requests())
+        .chain(job_data::requests())
+        .chain(children::requests())
         .map(|(name, request)| (name, HEADER, request))
 }
 

@@ -61,6 +61,7 @@ fn profile() -> Profile {
         trouble: "full".into(),
     };
     Profile {
+        events: None,
         version: 30,
         created_ms: WALL_MS,
         changed_ms: WALL_MS + 1,

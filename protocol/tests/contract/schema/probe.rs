@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 use trine_protocol::command::{AnsweredBy, Repeat};
 use trine_protocol::limits::{
-    EVERY_MS_MIN, FRAME_BYTES_MAX, LIST_MAX, PERMITS_MAX, RATE_PERIOD_MS_MIN, SESSION_MS_MIN,
+    EVERY_MS_MIN, FRAME_BYTES_MAX, JOIN_MEMBERS_MAX, LIST_MAX, PERMITS_MAX, RATE_PERIOD_MS_MIN, SESSION_MS_MIN,
 };
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::placement::Ring;
@@ -51,10 +51,13 @@ const SIZES: &[(&str, [u64; 2])] = &[
     ("Header.value", [0, 0]),
     ("Hold.by", [0, 1]),
     ("Hold.subject", [0, 1]),
+    ("MapJobs.from", [0, 0]),
+    ("MapJobs.items", [JOIN_MEMBERS_MAX as u64, 1]),
     ("Mode.Permits.of", [PERMITS_MAX as u64; 2]),
     ("OpenSession.timeout_ms", [0, SESSION_MS_MIN as u64]),
     ("Rate.count", [1, 0]),
     ("Rate.per_ms", [RATE_PERIOD_MS_MIN as u64; 2]),
+    ("ReadJobValue.which", [2, 2]),
     ("SubscribeQueue.lease_ms", [0, SESSION_MS_MIN as u64]),
     ("Timing.cron", [1, 0]),
     ("Timing.every_ms", [0, EVERY_MS_MIN]),
@@ -329,7 +332,10 @@ fn writes(request: &Request) -> bool {
     let changes = match command.answered_by() {
         AnsweredBy::Log => needs != [Need::Session],
         AnsweredBy::Cache => command.repeat() == Repeat::Never,
-        _ => needs.contains(&Need::Somewhere(Action::ClusterChange)),
+        _ => {
+            matches!(command, Command::CallJob | Command::MapJobs)
+                || needs.contains(&Need::Somewhere(Action::ClusterChange))
+        }
     };
     changes && !HOLDING.contains(&command)
 }

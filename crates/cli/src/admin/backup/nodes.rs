@@ -54,7 +54,7 @@ impl Nodes {
     pub(super) async fn find(args: &ClientArgs, first: &NodeStatus) -> Result<Self, Failure> {
         let deadline = args.way(Vec::new())?.config.deadline;
         let mut nodes = Self { reached: BTreeMap::new(), failed: BTreeMap::new(), deadline };
-        let mut endpoints = args.endpoints.clone();
+        let mut endpoints = args.endpoints()?;
         for _ in 0..first.nodes.len() * DIALS_PER_NODE {
             let dialled = dial_all(args, std::mem::take(&mut endpoints)).await?;
             for (address, answer) in dialled {

@@ -106,7 +106,10 @@ impl JobCommand {
 async fn erase_job(job: JobPlace, client: &ClientArgs) -> Result<Exit, Failure> {
     let erased = operations::erase_job(&client.connect().await?, job.clone()).await?;
     if erased.is_empty() {
-        return Err(Failure::new(Exit::Nothing, format!("{} has no history", record::places(&[job]))));
+        return Err(Failure::new(
+            Exit::Nothing,
+            format!("{} has no history; any stream that it had is erased", record::places(&[job])),
+        ));
     }
     client.answer(format!("erased the history of {}", record::places(&erased)), &objects::erased(&erased))
 }

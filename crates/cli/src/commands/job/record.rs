@@ -30,6 +30,7 @@ pub(super) async fn show(place: JobPlace, client: &ClientArgs) -> Result<Exit, F
             job.steps.iter().map(step_row),
         ));
     }
+    sections.extend(job.earlier_steps.map(|count| format!("earlier steps that are left out: {count}\n")));
     if let Some(failed) = job.attempts.iter().rfind(|attempt| !attempt.traceback.is_empty()) {
         let lines = Vec::from_iter(failed.traceback.lines().map(escaped));
         sections.push(format!("the last traceback:\n  {}\n", lines.join("\n  ")));

@@ -5,7 +5,7 @@ use clap::builder::{NonEmptyStringValueParser as NonEmpty, PossibleValuesParser}
 use trine_http::v1::objects;
 use trine_protocol::limits::JOBS_FOUND_MAX;
 use trine_protocol::operations::ask;
-use trine_protocol::queue::{JobFilter, JobRecord, SearchJobs};
+use trine_protocol::queue::{JobFilter, JobRecord, Lineage, SearchJobs};
 use trine_runtime::clock;
 use trine_text::duration;
 
@@ -36,6 +36,9 @@ pub(in crate::commands) struct SearchArgs {
     /// Only jobs that this schedule has sent.
     #[arg(long, value_parser = NonEmpty::new())]
     schedule: Option<String>,
+    /// Only jobs without a parent.
+    #[arg(long)]
+    roots: bool,
     /// Only jobs that were sent at most so long ago, such as 2h.
     #[arg(long, value_name = "TIME", value_parser = duration::milliseconds)]
     since: Option<u64>,
@@ -62,6 +65,7 @@ impl SearchArgs {
         [filter.text, filter.queue, filter.unique, filter.task, filter.state, filter.schedule] =
             texts.map(Option::unwrap_or_default);
         filter.ids = self.ids;
+        filter.lineage = self.roots.then_some(Lineage::Roots);
         let date = |ago_ms: u64| clock::wall_ms().saturating_sub(ago_ms).max(1);
         filter.since_ms = self.since.map_or(0, date);
         filter.until_ms = self.until.map_or(0, date);

@@ -8,29 +8,46 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use trine_protocol::limits::TTL_MS_MAX;
-use trine_protocol::operations::{Found, Job, Joined, PROGRESS_MS_DEFAULT, Sent};
+use trine_protocol::operations::{self, Found, Job, Joined, Sent};
 use trine_protocol::placement::{partition, partition_name};
 use trine_protocol::queue::{
-    Enqueue, Header, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Signal, StepLine, Submit,
-    Unique, WhichJob,
+    Enqueue, Header, Hold, JobPlace, JobShown, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Signal,
+    StepLine, Submit, Unique, WhichJob,
 };
 use trine_text::duration;
 use trine_text::printable::escaped;
 
 use super::admin::warn_if_missing;
+use super::children;
 use super::messages::read_receipt;
 use super::queries::{message_json, with_partition};
 use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
 use crate::terminal::output::{is_for_people, shown_body};
-use crate::terminal::{Exit, Failure, human, layout, print, print_data};
+use crate::terminal::{Exit, Failure, human, layout, print, print_data, print_error};
+
+const COUNT_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum JobCommand {
     /// Shows whether a job is waiting, delayed, running or dead, or how it has ended; exit code 3 if it is gone.
     State(JobArgs),
-    /// Removes a job. The writes of its worker are refused from then on.
-    Cancel(JobArgs),
+    /// Removes a job with its children. The writes of their workers are refused from then on.
+    Cancel {
+        #[command(flatten)]
+        job: JobArgs,
+        /// Only print how many jobs this would stop.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Lists the children of a job or a map: the failed ones first, then those that are unfinished longest.
+    Children {
+        queue: String,
+        #[arg(value_parser = id)]
+        id: Id,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Makes a delayed or dead job ready now.
     Run(JobArgs),
     /// Ends a job's wait for a signal, also one that the job has not reached yet. Exit code 4 if the wait has timed out.
@@ -117,7 +134,7 @@ pub(in crate::commands) fn id(text: &str) -> Result<Id, String> {
     Ok(Id(id.parse().map_err(wrong)?, number))
 }
 
-fn json_text(text: &str) -> Result<String, String> {
+pub(super) fn json_text(text: &str) -> Result<String, String> {
     let checked = serde_json::from_str::<Value>(text).map(|_| text.to_owned());
     checked.map_err(|error| format!("it is not JSON, such as true or '\"yes\"': {error}"))
 }
@@ -243,13 +260,17 @@ pub(crate) struct JoinArgs {
     /// A cancelled member makes the join dead, or counts as finished.
     #[arg(long, value_parser = one_of(ON_CANCELLED), default_value = "fail")]
     on_cancelled: OnCancelled,
+    /// Let the members go on when the join is cancelled or removed.
+    #[arg(long)]
+    detached: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
 impl JoinArgs {
     async fn run(self) -> Result<Exit, Failure> {
-        let Self { queue, message, members, members_queue, unique, keep, on_dead, on_cancelled, client } = self;
+        let Self { queue, message, members, members_queue, unique, keep, on_dead, on_cancelled, detached, client } =
+            self;
         let mut bodies: Vec<_> = members.into_iter().map(Bytes::from).collect();
         if bodies.is_empty() {
             let input = value_or_input(None)?;
@@ -260,7 +281,8 @@ impl JoinArgs {
             let enqueue = Enqueue { queue: queue.to_owned(), body, ..Enqueue::default() };
             Submit { keep_ms: keep.unwrap_or(0), ..Submit::new(enqueue) }
         };
-        let members = bodies.into_iter().map(|body| job(members_queue.as_ref().unwrap_or(&queue), body)).collect();
+        let members = bodies.into_iter().map(|body| job(members_queue.as_ref().unwrap_or(&queue), body));
+        let members = members.map(|member| if detached { member.detached() } else { member }).collect();
         let join = Some(Join { on_dead, on_cancelled, ..Join::default() });
         let unique = unique.map(|key| Unique { key, ..Unique::default() });
         let fan_in = Submit { join, unique, ..job(&queue, message.into()) };
@@ -280,10 +302,9 @@ impl JobCommand {
                 args.client.answer_lines(job_text(&job), &job_json(&job))?;
                 Ok(if job.shown.state == JobState::Gone { Exit::Nothing } else { Exit::Done })
             }
-            Self::Cancel(args) => {
-                let (queue, which) = args.named();
-                let Found { queue, partition, answer } = args.client.connect().await?.cancel_job(&queue, which).await?;
-                args.changed("cancelled", &queue, Id(answer.id, partition), answer.was)
+            Self::Cancel { job, dry_run } => cancel(&job, dry_run).await,
+            Self::Children { queue, id, client } => {
+                children::list(&client, &JobPlace { queue: id.with_partition(&queue), id: id.0 }).await
             }
             Self::Run(args) => {
                 let (queue, which) = args.named();
@@ -315,7 +336,7 @@ impl JobCommand {
             Self::Progress { queue, receipt, value, client } => {
                 let QueueReceipt { queue, receipt } = read_receipt(&queue, &receipt)?;
                 let value = value_or_input(value)?;
-                client.connect().await?.save_progress(&queue, receipt, value, PROGRESS_MS_DEFAULT).await?;
+                client.connect().await?.save_progress(&queue, receipt, value, 0).await?;
                 client.answer("saved", &json!({ "status": "saved", "queue": queue, "id": receipt.id }))
             }
             Self::Hold { queue, for_ms, key, tenant, client } => {
@@ -338,19 +359,42 @@ impl JobCommand {
     }
 }
 
+async fn cancel(args: &JobArgs, dry_run: bool) -> Result<Exit, Failure> {
+    let (queue, which) = args.named();
+    let connected = args.client.connect().await?;
+    let counted = children::count(&connected, &queue, &which);
+    if dry_run {
+        let stops = counted.await?;
+        let json = json!({ "descendants": stops.count, "at_least": stops.is_at_least });
+        return args.client.answer(format!("would cancel the job and {}", children::describe(stops)), &json);
+    }
+    // A client may be allowed to cancel a job without looking at its queue, and a count must not hold up the cancel.
+    let stops = tokio::time::timeout(COUNT_PATIENCE, operations::probe(counted)).await.ok().and_then(Result::ok);
+    let Found { queue, partition, answer } = connected.cancel_job(&queue, which).await?;
+    if let Some(stops) = stops.filter(|stops| stops.count > 0) {
+        print_error(&format!("this also stops {}", children::describe(stops)));
+    }
+    args.changed("cancelled", &queue, Id(answer.id, partition), answer.was)
+}
+
 async fn result(args: &JobArgs, wait: Duration) -> Result<Exit, Failure> {
     let (queue, which) = args.named();
     let job = args.client.connect().await?.job_result(&queue, which.clone(), wait).await?;
     if args.client.json || job.result.is_some() {
         args.client.answer_data(shown_body(job.result.as_deref().unwrap_or_default()), &job_json(&job))?;
     }
-    let exit = match job.shown.state {
+    exit_by_state(&which, job.shown.state, &job.shown.summary)
+}
+
+/// The outcome of a command that has waited for the end of a job.
+pub(super) fn exit_by_state(job: &WhichJob, state: JobState, summary: &str) -> Result<Exit, Failure> {
+    let exit = match state {
         JobState::Done => return Ok(Exit::Done),
         JobState::Gone => Exit::Nothing,
         JobState::Waiting | JobState::Delayed | JobState::Running => Exit::NotDone,
         JobState::Dead | JobState::Cancelled | JobState::Replaced | JobState::Removed => Exit::Refused,
     };
-    Err(Failure::new(exit, format!("{which} is {}: {}", job.shown.state.name(), job.shown.summary)))
+    Err(Failure::new(exit, format!("{job} is {}: {summary}", state.name())))
 }
 
 async fn members(client: &ClientArgs, queue: &str, id: u64) -> Result<Exit, Failure> {
@@ -381,13 +425,19 @@ fn with_bytes(json: Value, name: &str, bytes: Option<&Bytes>) -> Value {
     bytes.iter().fold(json, |json, bytes| with_text(json, name, bytes))
 }
 
+fn earlier_steps(job: &JobShown) -> Option<u32> {
+    job.run.as_ref()?.earlier_steps
+}
+
 fn job_text(job: &Job) -> String {
     let mut lines = vec![job.shown.state.name().to_owned(), escaped(&job.shown.summary).into_owned()];
     if !job.shown.unique.is_empty() {
         lines.push(format!("job {} with the unique key '{}'", job.shown.id, escaped(&job.shown.unique)));
     }
-    for StepLine { name, kind, state, value, .. } in job.shown.steps() {
-        let line = format!("step {name} ({}): {} {value}", kind.name(), state.name().replace('_', " "));
+    lines.extend(earlier_steps(&job.shown).map(|count| format!("earlier steps that are left out: {count}")));
+    for StepLine { name, kind, state, value, large, .. } in job.shown.steps() {
+        let rest = large.map(|large| format!(" ({} bytes)", large.bytes)).unwrap_or_default();
+        let line = format!("step {name} ({}): {} {value}{rest}", kind.name(), state.name().replace('_', " "));
         lines.push(escaped(line.trim_end()).into_owned());
     }
     for (name, value) in [("progress", &job.progress), ("result", &job.result)] {
@@ -411,14 +461,21 @@ fn job_json(Job { queue, partition, shown, progress, result }: &Job) -> Value {
         json["moved_to"] = json!(to);
     }
     if !shown.steps().is_empty() {
-        let step = |StepLine { name, kind, state, value, left_ms, age_ms, job, unique: _ }: &StepLine| {
+        let step = |StepLine { name, kind, state, value, left_ms, age_ms, job, large, unique: _ }: &StepLine| {
             let (kind, state) = (kind.name(), state.name());
-            json!({
+            let mut json = json!({
                 "name": name, "kind": kind, "state": state, "value": value, "left_ms": left_ms, "age_ms": age_ms,
                 "job": job,
-            })
+            });
+            if let Some(large) = large {
+                json["value_bytes"] = large.bytes.into();
+            }
+            json
         };
         json["steps"] = shown.steps().iter().map(step).collect();
+    }
+    if let Some(count) = earlier_steps(shown) {
+        json["earlier_steps"] = count.into();
     }
     let json = with_bytes(json, "progress", progress.as_ref());
     with_partition(with_bytes(json, "result", result.as_ref()), *partition)

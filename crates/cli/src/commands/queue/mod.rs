@@ -4,11 +4,13 @@
 //!
 //! The arguments are here. `push` is in `messages` and `push_lines`, `pull` in `pull`, `declare` and `set` in `policy`,
 //! attributes and moves in `profile`, other commands that change a whole queue in `admin`, those on one job in `jobs`,
-//! those with criteria in `search`, the past in `history`, and other commands that only read in `queries`, with their
-//! forms for a terminal in `screen`. Receipts look the same as in REST, so a message that was received here can be
-//! acknowledged there, and the other way round.
+//! a job's stream in `events`, those with criteria in `search`, the past in `history`, and other commands that only read
+//! in `queries`, with their forms for a terminal in `screen`. Receipts look the same as in REST, so a message that was
+//! received here can be acknowledged there, and the other way round.
 
 mod admin;
+mod children;
+mod events;
 mod flags;
 pub(super) mod history;
 pub(super) mod jobs;
@@ -110,6 +112,8 @@ pub(super) enum QueueCommand {
     },
     #[command(flatten)]
     Job(jobs::JobCommand),
+    #[command(flatten)]
+    Events(events::EventsCommand),
     /// Lists all queues.
     #[command(visible_alias = "list")]
     Ls {
@@ -383,6 +387,7 @@ impl QueueCommand {
                 client.answer(format!("extended {}", receipt.id), &json)
             }
             Self::Job(command) => command.run().await,
+            Self::Events(command) => command.run().await,
             Self::Search(command) => command.run().await,
             Self::History(command) => command.run().await,
             Self::Rm { queue, accept_loss, client } => admin::remove(&client, &queue, accept_loss).await,

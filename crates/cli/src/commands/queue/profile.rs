@@ -4,7 +4,9 @@ use clap::Args;
 use serde_json::{Value, json};
 use trine_protocol::client::Client;
 use trine_protocol::operations::{ask, start_move};
-use trine_protocol::queue::{CancelMove, Header, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource};
+use trine_protocol::queue::{
+    CancelMove, EndEvents, Header, JobEnd, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource,
+};
 use trine_telemetry::log_lines;
 use trine_text::feeds;
 use trine_text::printable::escaped;
@@ -22,6 +24,15 @@ pub(super) struct ProfileSettings {
     /// Keep dead messages in their own queue again.
     #[arg(long, group = "settings", conflicts_with = "dead_to")]
     no_dead_to: bool,
+    /// Publish the end of each job to this topic.
+    #[arg(long, value_name = "TOPIC", group = "settings")]
+    events_to: Option<String>,
+    /// Publish no ends any more.
+    #[arg(long, group = "settings", conflicts_with = "events_to")]
+    no_events_to: bool,
+    /// The ends to publish, some of dead, cancelled and done; by default all.
+    #[arg(long, value_name = "STATES", value_delimiter = ',', value_parser = end_state, group = "settings")]
+    events: Vec<JobEnd>,
     /// Store a text with the queue, which `show` prints; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = header, group = "settings")]
     attribute: Vec<Header>,
@@ -30,23 +41,46 @@ pub(super) struct ProfileSettings {
     no_attribute: Vec<String>,
 }
 
+fn end_state(word: &str) -> Result<JobEnd, &'static str> {
+    JobEnd::ALL.into_iter().find(|end| end.state().name() == word).ok_or("expected dead, cancelled or done")
+}
+
+fn state_names(states: &[JobEnd]) -> String {
+    Vec::from_iter(states.iter().map(|end| end.state().name())).join(",")
+}
+
 impl ProfileSettings {
     pub(super) fn named(self) -> Vec<Setting> {
         let dead_to = self.dead_to.or(self.no_dead_to.then(String::new)).map(Setting::DeadTo);
         let removed = self.no_attribute.into_iter().map(Setting::NoAttribute);
-        dead_to.into_iter().chain(removed).chain(self.attribute.into_iter().map(Setting::Attribute)).collect()
+        let events_to = self.events_to.or(self.no_events_to.then(String::new)).map(Setting::EventsTo);
+        let events = (!self.events.is_empty()).then_some(Setting::Events(self.events));
+        dead_to
+            .into_iter()
+            .chain(events_to)
+            .chain(events)
+            .chain(removed)
+            .chain(self.attribute.into_iter().map(Setting::Attribute))
+            .collect()
     }
 }
 
 /// Prints on standard error what these settings have changed in a profile, one per line.
 pub(super) async fn print_changes(connected: &Client, mut profile: Profile, settings: &[Setting]) {
     for setting in settings {
+        let events = profile.events.clone().unwrap_or_default();
+        let (old_states, new_states);
         let (option, old, new) = match setting {
             Setting::DeadTo(to) => {
                 if let Some(why) = unfit_target(connected, to).await {
                     print_error(&format!("dead messages stay for now, because {why}"));
                 }
                 ("dead-to".to_owned(), given(&profile.dead_to), given(to))
+            }
+            Setting::EventsTo(to) => ("events-to".to_owned(), given(&events.to), given(to)),
+            Setting::Events(states) => {
+                (old_states, new_states) = (state_names(&events.states), state_names(states));
+                ("events".to_owned(), given(&old_states), given(&new_states))
             }
             Setting::Attribute(Header { name, value }) => {
                 (format!("attribute {name}"), profile.attribute(name), Some(value.as_str()))
@@ -138,7 +172,15 @@ pub(super) fn facts(profile: &Profile) -> Vec<(&'static str, String)> {
         let only = cause.as_ref().map(|cause| format!(", only for '{cause}'")).unwrap_or_default();
         ("move", format!("{task} {}, {moved} of {messages} moved {to}{only}{}", state_name(*state), why(trouble)))
     });
-    dead_to.into_iter().chain(attributes).chain(moves).map(|(name, text)| (name, escaped(&text).into_owned())).collect()
+    let events = profile.events.iter().filter(|events| !events.to.is_empty());
+    let events = events.map(|EndEvents { to, states }| ("events-to", format!("{to} ({})", state_names(states))));
+    dead_to
+        .into_iter()
+        .chain(events)
+        .chain(attributes)
+        .chain(moves)
+        .map(|(name, text)| (name, escaped(&text).into_owned()))
+        .collect()
 }
 
 pub(super) fn json(profile: &Profile) -> Value {
@@ -156,6 +198,8 @@ pub(super) fn json(profile: &Profile) -> Value {
         "changed_ms": profile.changed_ms,
         "attributes": headers_json(&profile.attributes),
         "dead_to": given(&profile.dead_to),
+        "events_to": profile.events.as_ref().and_then(|events| given(&events.to)),
+        "events": profile.events.as_ref().map(|events| Vec::from_iter(events.states.iter().map(|end| end.state().name()))),
         "trouble": given(&profile.trouble),
         "moves": Value::from_iter(moves),
     })

@@ -16,6 +16,7 @@ use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, DEDUP_ID_BYTES_MAX, ENQUEUE_BATCH_BYTES_MAX};
 use trine_protocol::operations::{Queue, Sent};
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, IfQueue, Submit};
+use trine_protocol::words::counted;
 
 use super::jobs::sent_json;
 use crate::terminal::client::ClientArgs;
@@ -191,11 +192,12 @@ struct Tally {
 
 impl Tally {
     fn summary(&self) -> String {
-        let counted = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-        let sent = counted(self.lines - self.duplicates, "message");
+        let sent = counted((self.lines - self.duplicates) as u64, "message", "messages");
         match self.duplicates {
             0 => format!("sent {sent}\n"),
-            duplicates => format!("sent {sent}, and dropped {}\n", counted(duplicates, "duplicate")),
+            duplicates => {
+                format!("sent {sent}, and dropped {}\n", counted(duplicates as u64, "duplicate", "duplicates"))
+            }
         }
     }
 

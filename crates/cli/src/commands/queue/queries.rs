@@ -3,7 +3,9 @@
 use serde_json::{Map, Value, json};
 use trine_http::v1::objects;
 use trine_protocol::operations::{self, AnyCause, Explanation, Kind, Page};
-use trine_protocol::queue::{About, Attempt, AttemptEnd, Cause, Flow, MessageState, Peek, PeekedMessage, QueueLine};
+use trine_protocol::queue::{
+    About, Attempt, AttemptEnd, Cause, Flow, JobPlace, MessageState, Peek, PeekedMessage, QueueLine,
+};
 
 pub(super) use trine_protocol::words::reason_name;
 
@@ -206,7 +208,8 @@ pub(super) async fn explain(
         (None, Some(consumer)) => About::Consumer(consumer),
         (None, None) => About::Queue,
     };
-    let all = operations::explain(&client.connect().await?, queue, &about).await?;
+    let connected = client.connect().await?;
+    let all = operations::explain(&connected, queue, &about).await?;
     let (mut summaries, mut lines) = (Vec::new(), Vec::new());
     let (mut sentences, mut details) = (Vec::new(), Vec::new());
     for explanation in &all {
@@ -226,7 +229,14 @@ pub(super) async fn explain(
             details.push(with_partition(cause_json(cause), *partition));
         }
     }
-    let json = json!({ "summary": summaries.join("; "), "sentences": sentences, "details": details });
+    let mut json = json!({ "summary": summaries.join("; "), "sentences": sentences, "details": details });
+    if let (Some(id), [only]) = (message, &all[..]) {
+        let (way, held_up) = super::children::holdup(&connected, &JobPlace { queue: only.queue.clone(), id }).await;
+        if !way.is_empty() {
+            json["held_up_by"] = way.iter().map(super::children::json).collect();
+        }
+        lines.extend(held_up);
+    }
     client.answer_lines(lines.join("\n"), &json)
 }
 

@@ -82,6 +82,8 @@ const BOUNDS: &[(&str, &[&str])] = &[
             "HELD_SLOTS_MAX",
             "FORWARDINGS_MAX",
             "RETIRED_CALLS_MAX",
+            "JOB_DATA_BYTES_MAX",
+            "JOB_STREAMS_MAX",
         ],
     ),
     ("crates/primitives/src/sequence.rs", &["WINDOW_MAX"]),

@@ -126,9 +126,12 @@ async fn celery_runs_and_acknowledges_its_tasks() {
         "with_celery.SendsOfWorkers",
         "with_celery.Acknowledgements",
         "with_celery.Lifetimes.test_a_shutdown_uses_no_attempts",
+        "with_celery_groups",
         "with_celery_history",
         "with_celery_large",
         "with_celery_outages",
+        "with_celery_rounds",
+        "with_celery_settings",
         "with_celery_starts",
     ];
     test_frameworks(&["msgpack", "celery"], &tests).await;
@@ -145,6 +148,13 @@ async fn the_django_cache_and_orm_pass_their_tests() {
 #[ignore = "needs Python with the frameworks that .ci/python installs"]
 async fn the_channel_layer_and_the_taskiq_broker_pass_their_tests() {
     test_frameworks(&["msgpack", "channels", "django", "taskiq"], &["with_channels", "with_taskiq"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python with the frameworks that .ci/python installs"]
+async fn flask_passes_its_tests_and_one_url_serves_all_adapters() {
+    let modules = ["msgpack", "celery", "channels", "django", "flask_caching", "flask_session", "gevent"];
+    test_frameworks(&modules, &["with_flask", "with_one_url"]).await;
 }
 
 /// The full form: all tests of `tests/frameworks`, in one process.
@@ -328,6 +338,12 @@ async fn the_history_learns_how_a_celery_task_has_ended() {
 #[ignore = "long: five faults of 25 s against Celery with beat, on Trine and on redis-server"]
 fn celery_stops_loses_and_doubles_no_more_than_on_redis() {
     with_own_nodes(&python::with(&["msgpack", "celery", "redis"]), &["tests.trial_celery"]);
+}
+
+#[test]
+#[ignore = "long: five faults of 25 s against taskiq, on Trine and on redis-server"]
+fn taskiq_stops_loses_and_doubles_no_more_than_on_redis() {
+    with_own_nodes(&python::with(&["msgpack", "celery", "taskiq", "taskiq_redis"]), &["tests.trial_taskiq"]);
 }
 
 #[test]

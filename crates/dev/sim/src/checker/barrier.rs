@@ -68,8 +68,8 @@ impl BarrierChecker {
             return Err(format!("{group}: entry {} is applied under the rules of level {level}", entry.index));
         }
         // A leader drops a node's cancellation if the client has asked elsewhere. No rule of a level decides that, and a
-        // cancellation that enters the log is checked above.
-        let is_result = |response: &Response| !matches!(response, Response::Cancel(_));
+        // cancellation that enters the log is checked above. A transfer of the lead does not depend on the state at all.
+        let is_result = |response: &Response| !matches!(response, Response::Cancel(_) | Response::Transfer(_));
         let is_served = |message: &GroupMessage| {
             let GroupMessage::Answer(answer) = message else { return false };
             answer.result.as_ref().is_ok_and(is_result)

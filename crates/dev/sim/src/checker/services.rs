@@ -107,6 +107,9 @@ impl Services {
         {
             return Err(format!("{:?} was answered by {response:?}", operation.request));
         }
+        if let Verdict::Answered(response) = verdict {
+            self.jobs.check_job_data(operation, response)?;
+        }
         if let Some((checker, (queue, _))) = self.jobs.moves.as_mut().zip(moves::queue_of(&operation.request)) {
             let Verdict::Answered(response) = verdict else { return Ok(()) };
             return checker.answered(now_us, operation, queue, response);

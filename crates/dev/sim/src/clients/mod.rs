@@ -233,6 +233,7 @@ impl Clients {
                     runners.ended(now_us, &operation, &verdict, &checkers.services.jobs);
                 }
                 self.workload.shop.iter_mut().for_each(|shop| shop.ended(&operation, &verdict));
+                self.workload.readers.iter_mut().for_each(|readers| readers.ended(&operation, &verdict));
                 if auditing {
                     return self.audited(world, checkers, redis, client, &operation, &verdict);
                 }

@@ -38,7 +38,7 @@ pub(crate) const NAMES: [&str; 2] = [BODY_DAMAGED, NODE_REBUILT];
 
 impl Swarm {
     /// Makes a world in which bodies soon reach their files, and bits flip.
-    pub(crate) fn use_damage(&mut self) {
+    pub fn use_damage(&mut self) {
         (self.nodes, self.replicas) = (self.nodes.max(3), self.replicas.max(3));
         (self.hazards.steady, self.hazards.sole_voters) = (false, false);
         self.bounds.checkpoint_entries = self.bounds.checkpoint_entries.min(20);
@@ -189,6 +189,8 @@ fn damageable_bodies(world: &World, node_index: NodeIndex, group: GroupId) -> Ve
     // Consumers are about to read the oldest messages.
     let mut ids = machine.queue().live_bodies(0, last_id);
     ids.truncate(16);
+    let last_value = voters.iter().map(|voter| voter.queue().last_value()).min().unwrap_or(0);
+    ids.extend(machine.queue().live_values().take_while(|id| *id <= last_value).take(16));
     let memory = machine.memory();
     ids.extend(memory.blobs().map(|(id, _)| id).filter(|id| *id < trine_primitives::record::blob_id(next_blob)));
     // A node that restarts before it has repaired a slab cannot start.

@@ -147,6 +147,8 @@ pub struct Swarm {
     pub transfers: bool,
     /// Whether jobs take steps, get signals and call each other: see [`Swarm::use_workflows`].
     pub workflows: bool,
+    /// Whether the values of those steps are so large that a job's steps need several pages. No seed draws this.
+    pub large_values: bool,
     /// Whether clients write keys in batches.
     pub key_batches: bool,
     /// Whether clients write more evictable values than main memory holds. Needs batches of keys, and no Redis.

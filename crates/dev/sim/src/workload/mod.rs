@@ -5,7 +5,7 @@
 //! hot keys.
 //!
 //! This file has the plain queues and the cache. The submodules have locks, holders, work queues, managed queues,
-//! batches, moves, jobs and their progress, transfers, workflows, and the runners that those need.
+//! batches, moves, jobs and their progress, transfers, workflows, the data of jobs, and the runners that those need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +19,7 @@ use trine_protocol::{ErrorCode, Request, Response};
 
 mod batches;
 mod holder;
+mod job_data;
 pub(crate) mod keys;
 mod lock;
 pub(crate) mod managed;
@@ -81,6 +82,8 @@ pub(crate) struct Workload {
     transfers: Option<transfers::Users>,
     /// The users of the queues whose jobs have steps, if the seed has any.
     pub(crate) shop: Option<workflows::Shop>,
+    /// The readers of the data of those two kinds of jobs.
+    pub(crate) readers: Option<job_data::Readers>,
     rare: rare::Known,
     pub(crate) runners: Option<runners::Runners>,
     /// The clients from this number on are holders.
@@ -173,7 +176,10 @@ impl Workload {
             moves: swarm.moves.then(moves::Known::default),
             team: swarm.progress.then(|| progress::Team::new(random, swarm.groups)),
             transfers: swarm.transfers.then(transfers::Users::default),
-            shop: swarm.workflows.then(workflows::Shop::default),
+            shop: swarm.workflows.then(|| workflows::Shop::new(swarm.large_values)),
+            readers: (swarm.transfers || swarm.workflows).then(|| {
+                job_data::Readers::new(if swarm.transfers { transfers::group_of } else { workflows::group_of })
+            }),
             rare: rare::Known::default(),
             runners: runners::Runners::new(swarm),
             first_holder: swarm.clients - swarm.hazards.long_fault.map_or(0, |_| HOLDERS),
@@ -270,6 +276,12 @@ impl Workload {
         if random.chance(40) {
             return None;
         }
+        if let Some((readers, model)) = self.readers.as_mut().zip(seen.job_data.as_ref())
+            && random.chance(100)
+            && let Some(drawn) = readers.next(random, model)
+        {
+            return Some(drawn);
+        }
         if let Some(shop) = &mut self.shop {
             if random.chance(30) {
                 return Some(self.rare.next(random, &self.swarm));
@@ -282,8 +294,8 @@ impl Workload {
         }
     }
 
-    /// The audit's next request: it repairs the targets, and runs each move to its end. None if this client has nothing
-    /// left to do.
+    /// The audit's next request: it reads the data of jobs, repairs the targets, and runs each move to its end. None if
+    /// this client has nothing left to do.
     pub(crate) fn finish_moves(
         &mut self,
         random: &mut Random,
@@ -294,6 +306,11 @@ impl Workload {
         if seen.awaits_level() {
             // Any question keeps the audit's task alive.
             return Some((GroupId(0), ShowQueue { queue: transfers::SHARDS.into() }.into()));
+        }
+        if let Some((readers, model)) = self.readers.as_mut().zip(seen.job_data.as_ref())
+            && let Some(drawn) = readers.finish(model)
+        {
+            return Some(drawn);
         }
         if let Some((shop, runners)) = self.shop.as_mut().zip(self.runners.as_mut()) {
             // The runner of an open call always has a request, so the workers need their turns.

@@ -170,7 +170,7 @@ impl Runners {
         // The checkers have to see a copy before its original is removed.
         let stores = matches!(operation.request, Request::ApplyTransfer(_) | Request::EnqueueBatch(_));
         // Likewise the end of a called job before its caller learns of it.
-        let polls = matches!(runner.due.work, Work::Calls { .. });
+        let polls = matches!(runner.due.work, Work::Calls { .. } | Work::Cancels { .. } | Work::Endings(_));
         if (stores || polls) && seen.is_behind(operation.group) {
             return;
         }

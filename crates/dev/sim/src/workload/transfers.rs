@@ -24,7 +24,7 @@ use trine_protocol::queue::{
 use trine_protocol::{Request, Response};
 use trine_queue::Instants;
 
-use super::{Drawn, FAR_MS, forget_oldest, one_of, queue_of, sometimes};
+use super::{Drawn, FAR_MS, forget_oldest, job_data, one_of, queue_of, sometimes};
 use crate::checker::jobs::{JobsChecker, TransfersChecker};
 use crate::checker::{Operation, Verdict};
 
@@ -101,6 +101,10 @@ pub(super) fn name_in(request: &Request) -> Option<&str> {
         Request::SetRetention(it) => &it.queue,
         Request::EraseHistory(it) => &it.queue,
         Request::ReportAttempts(it) => &it.queue,
+        Request::EmitEvents(it) => &it.queue,
+        Request::SaveProgress(it) => &it.queue,
+        Request::ReadEvents(it) => &it.queue,
+        Request::ReadJobValue(it) => &it.queue,
         Request::ShowRetention(it) => &it.queue,
         Request::ShowTasks(it) => &it.queue,
         Request::SubscribeQueue(it) => &it.topic,
@@ -187,6 +191,10 @@ impl Users {
         let any_queue = *random.pick(&QUEUES);
         if let Some(request) = repair(random, seen, any_queue).filter(|_| random.chance(500)) {
             return routed(request);
+        }
+        if !self.in_hand.is_empty() && seen.keeps_job_data() && random.chance(200) {
+            let (queue, receipt) = random.pick(&self.in_hand);
+            return routed(job_data::write_uncounted(random, queue, *receipt));
         }
         if !self.in_hand.is_empty() && random.chance(500) {
             let (queue, receipt) = self.in_hand.remove(random.below(self.in_hand.len() as u64) as usize);
@@ -369,7 +377,7 @@ fn job_request(random: &mut Random, model: &TransfersChecker) -> Request {
         }
         54..60 => ShowJob::new(queue, job).into(),
         60..66 => ExplainQueue { queue, about: About::Message(pick.id) }.into(),
-        _ => Signal::new(queue, job, one_of(random, &["paid", "approved"]), "true").into(),
+        _ => Signal::new(queue, job, one_of(random, &["paid", "approved"]), job_data::value(random)).into(),
     }
 }
 

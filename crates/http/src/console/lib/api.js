@@ -66,9 +66,10 @@ export function setToken(text) {
  * @template {keyof Answers} R
  * @param {R} route
  * @param {object} request Members that are undefined are left out.
+ * @param {AbortSignal} [signal] Cancels the request.
  * @returns {Promise<Answers[R]>}
  */
-export async function call(route, request, bearer = token()) {
+export async function call(route, request, bearer = token(), signal) {
   const timeLimit = new AbortController();
   setTimeout(() => timeLimit.abort(), ANSWER_MS_MAX);
   const askedMs = Date.now();
@@ -79,7 +80,7 @@ export async function call(route, request, bearer = token()) {
       headers: { "content-type": "application/json", ...(bearer ? { authorization: `Bearer ${bearer}` } : {}) },
       body: JSON.stringify(request),
       redirect: "manual",
-      signal: timeLimit.signal,
+      signal: signal ? AbortSignal.any([timeLimit.signal, signal]) : timeLimit.signal,
     });
     setClock(response, askedMs);
     const text = await response.text();

@@ -25,7 +25,7 @@ export const jobKey = ({ queue, id }) => `${id} ${queue}`;
  */
 export const jobName = ({ id, task }) => `${task ? "Job" : "Message"} ${id}`;
 
-/** @param {JobSummary} job */
+/** @param {{ state: string }} job */
 export const isUnfinished = ({ state }) => ["waiting", "delayed", "running"].includes(state);
 
 /**
@@ -60,8 +60,9 @@ export async function isGivenUp({ queue, id }) {
  * @param {JobFilter & { after?: string }} request
  * @param {number} size
  * @param {boolean} isRefreshed False for what may read the whole history, which only the user repeats.
+ * @param {string} [slot] As for `live`.
  */
-export function foundJobs(request, size, isRefreshed) {
+export function foundJobs(request, size, isRefreshed, slot) {
   /** @param {JobListing | undefined} before @param {boolean} isAfterAction */
   async function load(before, isAfterAction) {
     /** @type {JobListing} */
@@ -75,7 +76,7 @@ export function foundJobs(request, size, isRefreshed) {
     if (goesOn) return 0;
     return isRefreshed ? Math.max(5_000, PAUSE_FACTOR * tookMs) : Infinity;
   }
-  return live("job/search", request, { everyMs, retryMs: RETRY_MS, load });
+  return live("job/search", request, { slot, everyMs, retryMs: RETRY_MS, load });
 }
 
 /** @param {JobListing} page @param {JobFilter} filter @param {number} size @returns {Promise<JobListing>} */

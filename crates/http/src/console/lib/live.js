@@ -20,8 +20,8 @@ const SAMPLES_MAX = 30;
  * @property {Live<any>} state
  * @property {string} request The newest request as JSON.
  * @property {Options<any>} options
- * @property {(before: any, isAfterAction: boolean) => Promise<any>} load
- * @property {number} round Counts the requests, so that an answer to an earlier one is ignored.
+ * @property {(before: any, isAfterAction: boolean, signal: AbortSignal) => Promise<any>} load
+ * @property {AbortController} [round] Belongs to the newest request. An answer to one that is aborted is ignored.
  * @property {number} dueMs When to ask again; infinite while a request is under way.
  * @property {boolean} [isAwaited] The request is new or follows an action, so the view is incomplete without its answer.
  */
@@ -32,7 +32,8 @@ const SAMPLES_MAX = 30;
  * @property {number | ((data: T) => number)} [everyMs]
  * @property {number} [retryMs] The shortest pause after an error.
  * @property {(now: T, before: T, seconds: number) => Figures} [sample] Makes a sample of two answers in a row.
- * @property {(before: T | undefined, isAfterAction: boolean) => Promise<T>} [load] Takes the place of the route's request.
+ * @property {(before: T | undefined, isAfterAction: boolean, signal: AbortSignal) => Promise<T>} [load] Takes the place of the route's
+ *   request. A long poll has to end with `signal`, because a browser opens only six connections to a node.
  * @property {boolean} [isHeld] Stops the polling, so that the answer changes only at `refresh`.
  */
 
@@ -48,15 +49,15 @@ let isDrawingDue = false;
  * @template {keyof Answers} R
  * @param {R} route
  * @param {object} request
- * @param {Options<Answers[R]>} [options]
- * @returns {Live<Answers[R]>}
+ * @param {Options<Kept<R>>} [options]
+ * @returns {Live<Kept<R>>}
  */
 export function live(route, request, options = {}) {
   const json = JSON.stringify(request);
   const id = `${route} ${options.slot ?? json}`;
   const load = options.load ?? (() => call(route, request));
   /** @type {Source} */
-  const source = sources.get(id) ?? { state: { atMs: 0, samples: [], isStale: false }, request: "", options, load, round: 0, dueMs: 0 };
+  const source = sources.get(id) ?? { state: { atMs: 0, samples: [], isStale: false }, request: "", options, load, dueMs: 0 };
   sources.set(id, Object.assign(source, { options, load }));
   used.add(id);
   if (source.request !== json) {
@@ -71,16 +72,17 @@ export function live(route, request, options = {}) {
 /** @param {Source} source */
 async function ask(source, isAfterAction = false) {
   const { state } = source;
-  source.round++;
-  const { round } = source;
+  source.round?.abort();
+  source.round = new AbortController();
+  const { signal } = source.round;
   source.dueMs = Infinity;
-  const result = await source.load(state.isStale ? undefined : state.data, isAfterAction).then(
+  const result = await source.load(state.isStale ? undefined : state.data, isAfterAction, signal).then(
     (data) => ({ data, error: undefined }),
     (error) => ({ data: undefined, error }),
   );
   // The user may have changed a filter, or acted, while this request was under way. The newer request may have been answered first, and
   // this answer must not replace that one.
-  if (round !== source.round) return;
+  if (signal.aborted) return;
   source.isAwaited = false;
   if (source.options.isHeld && !isAfterAction) {
     // The user has chosen rows meanwhile, which must not move. The source is asked again as soon as `isHeld` ends.
@@ -130,9 +132,15 @@ function intervalMs({ state, options: { everyMs = EVERY_MS } }) {
 export function drawAndDropUnused(drawing) {
   used.clear();
   drawing();
-  for (const id of sources.keys()) if (!used.has(id)) sources.delete(id);
+  for (const id of sources.keys()) if (!used.has(id)) drop(id);
   if ([...sources.values()].some((source) => source.isAwaited)) unsettle();
   else document.body.dataset.settled = location.hash;
+}
+
+/** @param {string} id */
+function drop(id) {
+  sources.get(id)?.round?.abort();
+  sources.delete(id);
 }
 
 function unsettle() {
@@ -151,7 +159,7 @@ export function refresh() {
 /** Forgets all answers, after a change of identity. */
 export function forget() {
   unsettle();
-  sources.clear();
+  for (const id of sources.keys()) drop(id);
   redraw();
 }
 

@@ -14,6 +14,7 @@ import { ask, askAfter, field } from "../parts/dialog.js";
 import { givenUpWarning } from "../parts/jobs.js";
 
 const ONLY_THESE = "A message that comes or changes its state from now on stays.";
+export const CHILDREN_TOO = "The unfinished children of a removed job are stopped too, unless they are detached.";
 const BURIED = "They become dead, so they make no further attempt until you retry them.";
 
 /** @param {number} number @param {State} state */
@@ -91,7 +92,7 @@ export function purge({ queue, feeds = [] }, shown) {
       ask(
         {
           title: `Purge ${queue}?`,
-          text: `This removes the messages for good. ${ONLY_THESE} So do the queue and its policy.`,
+          text: `This removes the messages for good. ${ONLY_THESE} So do the queue and its policy. ${CHILDREN_TOO}`,
           fields: [
             field("Remove", h("select", { name: "state" }, options)),
             halfDoneWarning(counts.at(-1)?.halfDone ?? 0, " of this queue"),
@@ -118,7 +119,7 @@ export function deleteGroup(queue, state, cause) {
       ask(
         {
           title: `Delete ${messagesIn(messages, state)} of ${queue}?`,
-          text: `This removes those with this cause for good. ${ONLY_THESE}`,
+          text: `This removes those with this cause for good. ${ONLY_THESE} ${CHILDREN_TOO}`,
           fields: [ofCause(cause), halfDoneWarning(halfDone)],
           verb: "Delete",
           destroys: true,
@@ -170,7 +171,7 @@ const ids = (rows) => h("code.quoted", idList(rows));
 /** @param {string} queue @param {Found[]} rows @param {() => void} done */
 export function deleteChosen(queue, rows, done) {
   const title = `Delete ${counted(rows.length, "message")} of ${queue}?`;
-  const text = "This removes those with these ids for good. One that has changed its state since the list showed it stays.";
+  const text = `This removes those with these ids for good. One that has changed its state since the list showed it stays. ${CHILDREN_TOO}`;
   const selections = selectionsOf(queue, rows);
   askAfter(
     title,

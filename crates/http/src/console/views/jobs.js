@@ -17,7 +17,7 @@ const PAGE = 25;
 const NAMES = { unique: "Unique key or Celery id", id: "Id" };
 const STATES = "waiting delayed running finished done failed dead retried acknowledged cancelled replaced removed moved".split(" ");
 /** The criteria that links of other views bring along. */
-const SCOPES = ["queue", "task", "schedule"];
+const SCOPES = ["queue", "task", "schedule", "parent"];
 
 /** What the search can go by. A text or a task tells what is in a body. */
 const fields = () => (may("queue:take") ? { text: "Text", ...NAMES, task: "Task" } : NAMES);
@@ -36,19 +36,52 @@ export function jobsView() {
 }
 
 function results() {
-  const { find, queue, task, schedule, state, since, until, after } = here().query;
+  const { find, queue, task, schedule, state, since, until, parent, roots, after } = here().query;
   const by = chosenField();
   // Up to 15 digits are exact as a number.
   if (find && by === "id" && !/^[1-9]\d{0,14}$/.test(find))
     return h("section.card", empty("search", "That is no id", "An id is a number, such as 41."));
   const sought = by === "id" ? { ids: [Number(find)] } : { [by]: find };
-  const filter = { queue, task, schedule, state, since_ms: msOf(since), until_ms: msOf(until), ...(find ? sought : {}) };
+  const filter = {
+    queue,
+    task,
+    schedule,
+    state,
+    parent: parentOf(parent),
+    since_ms: msOf(since),
+    until_ms: msOf(until),
+    ...(find ? sought : {}),
+  };
   const isSearch = Object.values(filter).some(Boolean);
-  const found = foundJobs({ ...filter, after }, PAGE, !isSearch && !after);
+  const found = foundJobs({ ...filter, roots: roots && !filter.parent ? true : undefined, after }, PAGE, !isSearch && !after);
   const title = isSearch ? "Found jobs" : "Latest jobs";
   const other = after ? "further " : "";
   const none = () => empty("search", isSearch ? `No ${other}job matches` : `No ${other}jobs`, whatIsKept(queue));
-  return card(title, "newest first", jobList(title, found, none));
+  return card(title, ["newest first", !filter.parent && rootsSwitch(!!roots)], jobList(title, found, none));
+}
+
+/**
+ * The address names a parent as in "41@mail".
+ * @param {string | undefined} text
+ */
+function parentOf(text) {
+  const [, id, queue] = text?.match(/^([1-9]\d{0,14})@(.+)/s) ?? [];
+  return id ? { queue, id: Number(id) } : undefined;
+}
+
+/** @param {boolean} hasOnlyRoots */
+const rootsSwitch = (hasOnlyRoots) =>
+  h(
+    "nav.switch",
+    { "aria-label": "Jobs to list" },
+    h("a", { href: withQuery({ roots: undefined }), "aria-current": !hasOnlyRoots && "true" }, "All"),
+    h("a", { href: withQuery({ roots: "1" }), "aria-current": hasOnlyRoots && "true", title: "Jobs without a parent" }, "Only roots"),
+  );
+
+/** @param {string} name @param {string} value */
+function scopeText(name, value) {
+  const parent = name === "parent" && parentOf(value);
+  return parent ? `Only the children of job ${parent.id} of ${visible(parent.queue)}` : `Only the ${name} ${visible(value)}`;
 }
 
 /**
@@ -107,8 +140,8 @@ function searchForm() {
   const scopes = SCOPES.filter((name) => query[name]).map((name) =>
     h(
       "a.button.small",
-      { href: withQuery({ [name]: undefined }), title: `Look in every ${name}` },
-      h("span", `Only the ${name} ${visible(query[name] ?? "")}`),
+      { href: withQuery({ [name]: undefined }), title: name === "parent" ? "Look at all jobs" : `Look in every ${name}` },
+      h("span", scopeText(name, query[name] ?? "")),
       icon("cancel"),
     ),
   );

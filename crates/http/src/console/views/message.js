@@ -1,4 +1,4 @@
-// One job or message: its state and why, its body, its steps, its attempts and its traceback.
+// One job or message: its state and why, its body, its children, its stream, its steps, its attempts and its traceback.
 //
 // `queue/state` tells most of that, and a search adds the `content`. If the job has left its queue, the list of the last finished jobs may
 // still say how it has `ended`. The history adds its `record`, but the page has to work without one: plain messages usually have none.
@@ -15,11 +15,13 @@ import { may } from "../lib/session.js";
 import { badge, card, facts, forbidden, heading, loaded, moment, notice, sinceWhen } from "../parts/basics.js";
 import { block, show } from "../parts/data.js";
 import { completeness, givenUpWarning, outcome } from "../parts/jobs.js";
+import { followedStream, streamCard } from "./events.js";
 import { endOf, finishedJobs } from "./finished.js";
 import { jobButtons, signalButton } from "./queue-actions.js";
 import { celeryLink, relativesCard, withheldRemark } from "./record.js";
 import { dueIn, openWaits, steps } from "./steps.js";
 import { timelineCard } from "./timeline.js";
+import { familyOf, holdupNotice, treeCard } from "./tree.js";
 
 /**
  * The state of the message of a job that is in its queue.
@@ -66,6 +68,7 @@ export function messageView(queue, id) {
       ? finishedJobs(queue).data?.jobs.find((job) => job.id === id)
       : undefined;
   const looping = state && may("queue:look", queue) ? live("queue/show", { queue }).data?.looping : undefined;
+  const stream = shown.data && followedStream({ queue, id });
   const task = shown.data?.content?.task ?? record?.task ?? ended?.task;
   const end = record?.recorded ? record.state : ended && jobState === "gone" ? endOf(ended) : jobState;
   return [
@@ -86,6 +89,7 @@ export function messageView(queue, id) {
         looping?.id === id &&
           notice("bad", "It fails again and again. ", h("span.muted", "It has no limit of attempts."), h("p", h("code", looping.reason))),
         !state && record?.recorded ? endNotice(record) : stateNotice(job, ended, history?.data),
+        holdupNotice({ queue, id }, job),
         state && record?.given_up && givenUpWarning("Its caller has given this job up."),
         history?.error && historyTrouble(history.error),
         state &&
@@ -94,7 +98,7 @@ export function messageView(queue, id) {
           lastFailure(job.content.failure, state === "retrying" ? {} : job.content.headers),
         h(
           "div.split",
-          h("div.stack", contentCards(queue, job, record?.recorded ? record : undefined, msSinceAnswer(shown))),
+          h("div.stack", contentCards({ queue, id }, job, record?.recorded ? record : undefined, stream, msSinceAnswer(shown))),
           h(
             "div.stack",
             card("Details", null, details(queue, job, ended, record, msSinceAnswer(shown)), record && withheldRemark(record)),
@@ -108,17 +112,25 @@ export function messageView(queue, id) {
   ];
 }
 
-/** @param {string} queue @param {Job} job @param {JobRecord | undefined} record @param {number} passedMs The age of the answer `job`. */
-function contentCards(queue, job, record, passedMs) {
+/**
+ * @param {JobLink} place
+ * @param {Job} job
+ * @param {JobRecord | undefined} record
+ * @param {Live<FollowedStream> | undefined} stream
+ * @param {number} passedMs The age of the answer `job`.
+ */
+function contentCards(place, job, record, stream, passedMs) {
   // The history cuts long texts, so what the queue still has goes first.
   const result = job.result ?? (record?.result && { text: record.result });
   const isInTimeline = record?.attempts.some(({ traceback }) => traceback?.trim() === job.traceback?.trim());
   return [
     job.traceback && !isInTimeline && card("Traceback", null, block(job.traceback)),
-    record && timelineCard(record, !job.steps?.length),
-    bodyCard(queue, job, record),
-    !!job.steps?.length && steps(job.steps, passedMs),
     job.progress && dataCard("Progress", job.progress),
+    treeCard(place, job, record),
+    stream && streamCard(stream),
+    record && timelineCard(record, !job.steps?.length),
+    bodyCard(place.queue, job, record),
+    !!job.steps?.length && steps(place, job, passedMs, familyOf(place, job)?.data),
     result && dataCard("Result", result),
     !record?.attempts.length && !!job.message?.history.length && attempts(job.message),
   ];

@@ -11,6 +11,7 @@ import { href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { button, card, facts, loaded } from "../parts/basics.js";
 import { ask, field } from "../parts/dialog.js";
+import { CHILDREN_TOO } from "./changes.js";
 
 /**
  * How a setting is shown, and how a form has it: as one text for each control.
@@ -142,6 +143,20 @@ const QUEUE = {
   read: ([name]) => name,
 };
 
+const ALL_ENDS = ["dead", "cancelled", "done"];
+
+/** @type {Kind} */
+const ENDS = {
+  show: (ends) => ends.join(", "),
+  write: (ends = []) => [ends.join(", ")],
+  read([text]) {
+    const ends = text.toLowerCase().match(/[^\s,]+/g) ?? ALL_ENDS;
+    const unknown = ends.find((end) => !ALL_ENDS.includes(end));
+    if (unknown) throw new Error(`“${unknown}” is none of ${ALL_ENDS.join(", ")}`);
+    return [...new Set(ends)];
+  },
+};
+
 /** @type {[name: string, title: string, kind: Kind, byDefault?: string][]} */
 const SETTINGS = [
   ["max_deliveries", "Attempts", COUNT, "no limit"],
@@ -149,6 +164,8 @@ const SETTINGS = [
   ["back_off", "Back-off", BACK_OFF],
   ["dead_to", "Dead-letter queue", QUEUE, "none"],
   ["dead_ms_max", "Dead messages go after", TIME, "never"],
+  ["events_to", "Ends of jobs go to", QUEUE, "no topic"],
+  ["events", "Published ends", ENDS, ALL_ENDS.join(", ")],
   ["rate", "Rate of deliveries", RATE, "no limit"],
   ["burst", "Burst after an idle time", COUNT, "1"],
   ["in_flight_max", "Most in flight", COUNT, "no limit"],
@@ -182,7 +199,13 @@ const USUAL = {
 };
 
 /** @param {Queue} shown @returns {Record<string, any>} */
-const settingsOf = ({ policy, limits, profile }) => ({ ...policy, ...limits, dead_to: profile?.dead_to });
+const settingsOf = ({ policy, limits, profile }) => ({
+  ...policy,
+  ...limits,
+  dead_to: profile?.dead_to,
+  events_to: profile?.events_to,
+  events: profile?.events_to && profile.events,
+});
 
 /**
  * A sentence for each way in which the changes remove messages that the queue has now.
@@ -253,7 +276,7 @@ function edit(shown) {
       const settings = Object.fromEntries(changes);
       const losses = lossesOf(await call("queue/show", { queue }), settings);
       if (losses.length === 0) return amend(queue, settings);
-      const text = `${losses.join(" ")} They are gone for good, and the rule holds for later messages too.`;
+      const text = `${losses.join(" ")} They are gone for good, and the rule holds for later messages too. ${CHILDREN_TOO}`;
       ask({ title: `Lose messages of ${queue}?`, text, verb: "Save and lose them", destroys: true }, () => amend(queue, settings));
       return "";
     },

@@ -2,15 +2,16 @@
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { counted } from "../lib/format.js";
 import { isGivenUp, jobName } from "../lib/jobs.js";
 import { live } from "../lib/live.js";
 import { partitionName } from "../lib/queues.js";
 import { may } from "../lib/session.js";
-import { button } from "../parts/basics.js";
+import { button, notice } from "../parts/basics.js";
 import { parsed } from "../parts/data.js";
 import { act, ask, askAfter, field } from "../parts/dialog.js";
 import { givenUpWarning } from "../parts/jobs.js";
-import { halfDoneWarning } from "./changes.js";
+import { CHILDREN_TOO, halfDoneWarning } from "./changes.js";
 import { openWaits } from "./steps.js";
 
 /** @param {string} [queue] Without it, the user names one. */
@@ -128,6 +129,15 @@ async function runNow(queue, job, state) {
   return "";
 }
 
+/** @param {Descendants | undefined} below */
+function descendantsWarning(below) {
+  if (!below || (below.count === 0 && below.at_least))
+    return notice("warning", "The console cannot tell how many other jobs this stops. ", h("span.muted", CHILDREN_TOO));
+  if (below.count === 0) return null;
+  const title = `This also stops ${below.at_least ? "at least " : ""}${counted(below.count, "job")} below it. `;
+  return notice("warning", title, h("span.muted", "Its unfinished and dead descendants are cancelled. Detached ones go on."));
+}
+
 /**
  * @param {string} queue
  * @param {{ id: number, task?: string }} job
@@ -143,12 +153,14 @@ export function jobButtons(queue, job, state, kind) {
   const removeVerb = isDead ? "Delete" : "Cancel";
   const ready = () => act(() => runNow(queue, job, state));
   const title = `${removeVerb} ${noun} ${id} of ${queue}?`;
-  const cancel = () => askAfter(title, () => call("queue/state", { queue, job: { id } }), askToCancel);
-  const askToCancel = (/** @type {Job} */ { steps }) =>
+  const cancel = () => askAfter(title, () => Promise.all([call("queue/state", { queue, job: { id } }), countBelow()]), askToCancel);
+  // A job can be cancelled although its descendants cannot be counted.
+  const countBelow = () => call("queue/descendants", { queue, id }).catch(() => undefined);
+  const askToCancel = (/** @type {[Job, Descendants | undefined]} */ [{ steps }, below]) =>
     ask(
       {
         title,
-        fields: halfDoneWarning(steps?.length ? 1 : 0),
+        fields: [descendantsWarning(below), halfDoneWarning(steps?.length ? 1 : 0)],
         text: `This removes the ${noun} for good.${state === "in_flight" ? " Its consumer can no longer acknowledge it." : ""}`,
         verb: `${removeVerb} the ${noun}`,
         destroys: true,

@@ -1,4 +1,4 @@
-// What the history adds to the page of a job, besides the timeline: its relatives, and what is left out.
+// What the history adds to the page of a job, besides the timeline: its parent and its moves, and what is left out.
 
 import { h } from "../lib/dom.js";
 import { jobKey } from "../lib/jobs.js";
@@ -6,7 +6,7 @@ import { href } from "../lib/route.js";
 import { card, facts } from "../parts/basics.js";
 import { jobLink } from "../parts/jobs.js";
 
-/** A job may have called a thousand others, and further ones are folded. */
+/** A job may have moved many times, and further links are folded. */
 const LINKS_SHOWN = 8;
 
 /** @param {JobLink[]} jobs */
@@ -23,11 +23,10 @@ function links(jobs) {
 export const celeryLink = (id) => id && h("a", { href: href(["jobs"], { by: "unique", find: id }) }, id);
 
 /** @param {JobRecord} job */
-export function relativesCard({ parent, parent_task_id, children, earlier, moved_to }) {
+export function relativesCard({ parent, parent_task_id, earlier, moved_to }) {
   /** @type {[string, Child][]} */
   const rows = [
     ["Parent", parent ? links([parent]) : celeryLink(parent_task_id)],
-    ["Children", links(children)],
     ["Moved from", links(earlier)],
     ["Moved to", moved_to && links([moved_to])],
   ];

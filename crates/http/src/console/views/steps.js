@@ -1,10 +1,12 @@
-// The steps of a job. The node sends all of them, up to 1,000, so the page filters and pages by itself.
+// The steps of a job. The node sends the newest 1,000 at once, so the page filters and pages by itself.
 
+import { mayBeMap } from "../lib/children.js";
 import { h } from "../lib/dom.js";
-import { age, count, counted, visible } from "../lib/format.js";
-import { redraw } from "../lib/live.js";
+import { age, bytes, count, counted, visible } from "../lib/format.js";
+import { live, redraw } from "../lib/live.js";
 import { here } from "../lib/route.js";
-import { badge, card } from "../parts/basics.js";
+import { may } from "../lib/session.js";
+import { badge, card, loaded } from "../parts/basics.js";
 import { parsed, preview, show } from "../parts/data.js";
 import { jobLink } from "../parts/jobs.js";
 import { filter, pager } from "../parts/table.js";
@@ -43,8 +45,8 @@ export function dueIn({ due_in_ms, wait }, passedMs) {
   return due_in_ms && !isEndless ? age(due_in_ms - passedMs) : undefined;
 }
 
-/** @param {Step[]} all @param {number} passedMs */
-export function steps(all, passedMs) {
+/** @param {JobLink} place @param {Job} job @param {number} passedMs @param {Family | undefined} listed The job's children. */
+export function steps(place, { steps: all = [], earlier_steps }, passedMs, listed) {
   const { step = "", after } = here().query;
   const isOpen = (/** @type {Step} */ { state }) => Number(state === "waiting" || state === "failed");
   // The steps that wait or have failed come first, and then the newest.
@@ -62,17 +64,18 @@ export function steps(all, passedMs) {
   return card(
     "Steps",
     isLong ? filter("step", "Filter steps") : "newest first",
+    earlier_steps && h("p.remark", `This list leaves out ${counted(earlier_steps, "earlier step")}.`),
     h(
       "ol.steps",
       { "aria-label": "Steps" },
-      page.map((one) => row(one, passedMs)),
+      page.map((one) => row(place, mayBeMap(one, listed) ? { ...one, job: undefined } : one, passedMs)),
     ),
     isLong && pager(extent, end < found.length ? String(end) : undefined),
   );
 }
 
-/** @param {Step} step @param {number} passedMs */
-function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedMs) {
+/** @param {JobLink} place @param {Step} step @param {number} passedMs */
+function row(place, { name, kind, state, value, value_bytes, left_ms, age_ms, job, reason }, passedMs) {
   const key = `${kind} ${name}`;
   // A call's time is only that until the node looks at the called job again.
   const hasEnd = left_ms !== undefined && kind !== "call" && left_ms + age_ms < ENDLESS_MS;
@@ -90,6 +93,7 @@ function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedM
     job && h("p", jobLink(job)),
     reason && h("p", h("code", failureText(reason))),
     value && stored(value, `${here().path} ${key}`),
+    value_bytes && may("queue:take", place.queue) && largeValue({ ...place, kind, name }, value_bytes, `${here().path} ${key}`),
   );
 }
 
@@ -110,9 +114,25 @@ export function stored(value, id) {
   // A value is no message, so one with a member `task` does not read as a call.
   const line = h("code", value.text?.slice(0, LINE_MAX) ?? preview(value));
   if (value.text !== undefined && value.text.length <= SHORT_MAX) return h("p", line);
+  return foldable(id, line, () => show(value).block);
+}
+
+/**
+ * A value that the job's state leaves out. It is fetched once, when the user unfolds it.
+ * @param {JobLink & { kind: string, name: string }} step
+ * @param {number} size
+ * @param {string} id
+ */
+function largeValue(step, size, id) {
+  const draw = (/** @type {{ value?: Data }} */ { value }) => (value ? show(value).block : h("p.muted", "The job has it no longer."));
+  return foldable(id, `Show its value (${bytes(size)})`, () => loaded(live("queue/step-value", step, { everyMs: Infinity }), draw));
+}
+
+/** @param {string} id @param {Child} summary @param {() => Child} content */
+function foldable(id, summary, content) {
   const ontoggle = (/** @type {{ target: HTMLDetailsElement }} */ { target }) => {
     unfolded[target.open ? "add" : "delete"](id);
     redraw();
   };
-  return h("details", { open: unfolded.has(id), ontoggle }, h("summary", line), unfolded.has(id) && show(value).block);
+  return h("details", { open: unfolded.has(id), ontoggle }, h("summary", summary), unfolded.has(id) && content());
 }

@@ -11,7 +11,7 @@ import { block } from "../parts/data.js";
 import { jobLink, toneOf } from "../parts/jobs.js";
 import { failureText, stored } from "./steps.js";
 
-/** A job may have 1,000 steps. Until the user asks for all, the timeline has this many entries from its start and from its end. */
+/** A record may have 1,000 steps. Until the user asks for all, the timeline has this many entries from its start and from its end. */
 const ENDS = 30;
 /** The history keeps this many attempts of a job: the first and the last ones. */
 const ATTEMPTS_MAX = 50;
@@ -29,11 +29,13 @@ const DAY_MS = 86_400_000;
  * @property {Child} body
  */
 
-/** @param {JobRecord} job @param {boolean} showsValues Whether the steps come with their values. */
-export function timelineCard(job, showsValues) {
+/** @param {JobRecord} job @param {boolean} hasSteps False if another card lists the steps. */
+export function timelineCard(job, hasSteps) {
   const timeOf = (/** @type {Entry} */ entry) => entry.began_ms ?? entry.ended_ms ?? 0;
+  // Until a record has the job's end, the step of a map names the map, which has no page.
+  const steps = isUnfinished(job) ? job.steps.map((step) => ({ ...step, job: undefined })) : job.steps;
   // The sort is stable, so an attempt stays before the step that has begun with it.
-  const entries = [...attemptEntries(job), ...job.steps.map((step) => stepEntry(step, showsValues))];
+  const entries = [...attemptEntries(job), ...(hasSteps ? steps.map(stepEntry) : [])];
   entries.sort((one, other) => timeOf(one) - timeOf(other));
   if (entries.length === 0) return null;
   const nowMs = isUnfinished(job) ? nodeNowMs() : undefined;
@@ -50,6 +52,7 @@ export function timelineCard(job, showsValues) {
       { "aria-label": "Timeline" },
       folded > 0 ? [rows(entries.slice(0, ENDS)), unfold, rows(entries.slice(-ENDS))] : rows(entries),
     ),
+    hasSteps && job.earlier_steps && h("p.remark", `This timeline leaves out ${counted(job.earlier_steps, "earlier step")}.`),
   );
 }
 
@@ -72,13 +75,13 @@ function attemptEntries({ attempts, state }) {
   });
 }
 
-/** @param {StepRecord} step @param {boolean} showsValue @returns {Entry} */
-function stepEntry({ name, kind, state, value, failures, job, began_ms, ended_ms }, showsValue) {
+/** @param {StepRecord} step @returns {Entry} */
+function stepEntry({ name, kind, state, value, failures, job, began_ms, ended_ms }) {
   const key = `${kind} ${name}`;
   const content = (/** @type {string} */ text) =>
     state === "done" ? stored({ text }, `${here().path} ${key}`) : h("p", h("code", failureText(text)));
   // A step without a result stores `null`.
-  const body = [job && h("p", jobLink(job)), showsValue && value && value !== "null" && content(value)];
+  const body = [job && h("p", jobLink(job)), value && value !== "null" && content(value)];
   const about = `${kind === "run" ? "step" : kind}${failures ? `, ${counted(failures, "failure")}` : ""}`;
   return { key, kind: "step", title: visible(name), about, state, began_ms, ended_ms, body };
 }

@@ -79,6 +79,12 @@ fn amended_profile(store: &Store, at: At, amend: &Amend) -> Result<Option<Stored
         if matches!(setting, Setting::DeadTo(_)) {
             draft.dead_payer = store.ledger.identity();
         }
+        if let Setting::EventsTo(to) = setting {
+            if !to.is_empty() {
+                store.check_is_no_topic(&amend.queue, "events_to")?;
+            }
+            draft.events_payer = Some(store.ledger.identity());
+        }
     }
     let count = draft.profile.attributes.len();
     if count > ATTRIBUTES_MAX {

@@ -74,6 +74,13 @@ impl Handle for Repartition {
                 "change its partitions",
             )?;
         }
+        // A map that is half sent would begin again in another partition.
+        if matches!(self.step, RepartitionStep::Allow { .. } | RepartitionStep::Close { .. })
+            && engine.jobs.joins.has_map_in(name)
+        {
+            let why = format!("the partitions cannot change while a map has its jobs in '{name}'");
+            return Err(Error::new(ErrorCode::QueuePartitioned, why));
+        }
         if engine.store.rules.edits_outlast_partitions {
             match self.step {
                 RepartitionStep::Close { token } => mark.edits.note_close(token, siblings_before),

@@ -7,7 +7,7 @@
 //! | `calls` | the steps and questions at the queue of called jobs |
 //! | `queries` | the questions to both |
 
-pub(super) mod calls;
+pub(crate) mod calls;
 pub(crate) mod queries;
 mod source;
 mod target;
@@ -22,6 +22,7 @@ use super::Handle;
 use crate::lifecycle::Engine;
 use crate::request::Progress;
 use crate::request::transfer::Step;
+use crate::store::losses::LossKind;
 
 impl Handle for ApplyTransfer {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<TransferApplied, Error> {
@@ -36,11 +37,19 @@ impl Handle for ApplyTransfer {
             Step::Arrive { from, id, of, jobs, standings } => {
                 result = encode(&target::arrive(engine, at, (from, id), &of, jobs, &standings, messages))
             }
+            Step::Stage { from, id, pieces } => target::stage(engine, from, id, pieces),
             Step::Settle { id, verdict, other_group } => source::settle(engine, id, &verdict, other_group),
             Step::Report { of, error } => source::report(engine, &of, &error),
             Step::EndTask { of, version, error } => source::end_task(engine, &of, version, error),
             Step::Copy { from, subscription, numbers, to_listener } => {
-                result = encode(&target::copy(engine, at, (from, subscription), &numbers, messages, to_listener))
+                result = encode(&target::copy(
+                    engine,
+                    at,
+                    (from, subscription),
+                    &numbers,
+                    messages,
+                    target::Copies::OfTopic { to_listener },
+                ))
             }
             Step::EndListener { subscription } => source::end_listener(engine, subscription),
             Step::MatchAdopted { subscription, wanted, unwanted } => {
@@ -66,7 +75,28 @@ impl Handle for ApplyTransfer {
                 result = encode(&Vec::from_iter(states));
             }
             Step::ReleaseResults { queue, keys } => {
-                keys.into_iter().for_each(|key| engine.jobs.steps.results.release(&(queue.clone(), key)));
+                keys.into_iter().for_each(|key| calls::release(engine, &(queue.clone(), key)));
+            }
+            Step::CancelCalls { queue, calls } => {
+                let states = calls.into_iter().map(|(key, id)| calls::cancel(engine, at, (queue.clone(), key), id));
+                result = encode(&Vec::from_iter(states));
+            }
+            Step::EndCancels { queue, keys } => {
+                keys.into_iter().for_each(|key| engine.jobs.steps.end_cancel(&(queue.clone(), key)));
+            }
+            Step::PublishEndings { from, stream, numbers } => {
+                result = encode(&target::copy(engine, at, (from, stream), &numbers, messages, target::Copies::Endings))
+            }
+            Step::ConfirmEndings { outbox, through } => {
+                engine.has_transferred = true;
+                engine.jobs.endings.confirm(&outbox, through, engine.store.capacity.budget.scans_max);
+            }
+            Step::ReportEndings { queue, error } => engine.store.record_blockage(&queue, "ends of jobs wait", &error),
+            Step::DropEndings { outbox } => {
+                for (queue, count) in engine.jobs.endings.drop_unwanted(&engine.store, &outbox) {
+                    let reason = format!("the ends of jobs were dropped, because '{}' has not taken them", outbox.to);
+                    engine.store.record_loss(&queue, LossKind::Unrouted, count, &reason);
+                }
             }
             Step::RetireCalls { queue, calls } => {
                 for call in calls {

@@ -17,12 +17,15 @@ use trine_protocol::small_code::SharedSort;
 use super::{calls, source, target};
 use crate::lifecycle::Engine;
 use crate::request::transfer::{
-    Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, PageDetails, Query, Standing,
-    SubscriptionPage,
+    Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, PageDetails, Piece, PieceKind,
+    PublishNumber, Query, Standing, SubscriptionPage,
 };
 use crate::store::transit::InTransit;
 use crate::store::{Store, StoredState};
 use crate::time::{Clock, Deadline, Instants};
+
+/// The calls that one entry cancels.
+const CANCELS_MAX: usize = 2_048;
 
 /// Returns the result, and the messages whose contents the caller has to add.
 pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Result<(Vec<u8>, Vec<Index>), Error> {
@@ -38,6 +41,11 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
             let outgoing = jobs_of_batch(engine, now, id);
             ids.extend(outgoing.iter().filter(|_| with_contents).map(|job| job.moving.message.id));
             encode(&outgoing)
+        }
+        Query::Pieces { id, from } => {
+            let pieces = pieces_of_batch(engine, now, id, from);
+            ids.extend(pieces.iter().filter_map(|piece| piece.value).map(|value| record::job_value_id(value.number)));
+            encode(&pieces)
         }
         Query::Target { queue, kind, body_bytes } => {
             encode(&target::describe(engine, now, &queue, kind, body_bytes as usize))
@@ -68,6 +76,14 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
             encode(&Vec::from_iter(jobs.steps.open_calls(store, &queue, after).take(BATCH_MAX as usize)))
         }
         Query::CallStates { queue, calls } => encode(&calls::states_of(engine, &queue, calls)),
+        Query::OpenCancels { queue, after } => {
+            encode(&Vec::from_iter(jobs.steps.open_cancels(&queue, after).take(CANCELS_MAX)))
+        }
+        Query::Endings { outbox, after } => {
+            let first = jobs.endings.page(&outbox, PublishNumber::default()).next();
+            let page = Vec::from_iter(jobs.endings.page(&outbox, after).take(BATCH_MAX as usize));
+            encode(&(page, first.is_some_and(|(number, _)| number <= after)))
+        }
         Query::Locate { queue, job, payer } => encode(&locate(engine, &queue, &job, &payer)),
     };
     Ok((result, ids))
@@ -159,7 +175,7 @@ fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePa
             key.is_some() && queue.deliveries.get(id).is_some_and(|delivery| delivery.deadline_ms.is_some());
         let is_listed = holds_key || !matches!(of.kind, MoveKind::Task(_)) || queue.ready.contains(id);
         if scanned == store.capacity.budget.scans_max
-            || (is_listed && !room.take(store.answer_bytes(id) + jobs.steps.bytes_of(id)))
+            || (is_listed && !room.take(store.answer_bytes(id) + jobs.steps.moving_bytes(id)))
         {
             page.next = Some(last_scanned);
             break;
@@ -167,7 +183,9 @@ fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePa
         if is_listed {
             let key = key.unwrap_or_default().to_owned();
             let unique = store.unique_key_of(id).unwrap_or_default().to_owned();
-            page.candidates.push(Candidate { id, key, unique, holds_key, in_join: jobs.joins.involves(store, id) });
+            // The only joins among dead letters are those that their target gets a copy of.
+            let in_join = of.kind != MoveKind::DeadLetters && jobs.joins.involves(store, id);
+            page.candidates.push(Candidate { id, key, unique, holds_key, in_join });
         }
         if !queue.ready.contains(id) && !queue.dead.contains(&id) {
             page.first_busy.get_or_insert(id);
@@ -187,13 +205,19 @@ fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
         let dormant_max = jobs.moves.origins.dormant(id).map_or(0, |dormant| dormant.max_deliveries);
         // A dead letter has to last until somebody looks at it.
         let ttl_ms = if message.dead.is_some() { 0 } else { store.ttl_left_ms(now, id) };
+        // The data of a join stays with it.
+        let is_copy = jobs.joins.is_join(id);
+        let (steps, step_details) =
+            if is_copy { Default::default() } else { jobs.steps.steps_for_record(store, id, now.log_ms) };
+        let pieces =
+            if is_copy { Some(0) } else { Some(jobs.steps.count_pieces(id, message.token)).filter(|count| *count > 0) };
         let moving = MovingMessage {
             message,
             max_deliveries: max_deliveries.max(dormant_max),
             back_off,
             keep_ms: store.job_options.get(&id).map_or(0, |options| options.keep_ms),
             unique: store.unique_key_of(id).unwrap_or_default().to_owned(),
-            steps: jobs.steps.show(store, id, now.log_ms),
+            steps,
         };
         let (at_ms, delay_ms) = date_and_delay(store, now, job.due);
         Some(Outgoing {
@@ -202,12 +226,34 @@ fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
             at_ms,
             delay_ms,
             payer: store.sender_of(id),
-            step_details: jobs.steps.details_of(id),
+            step_details,
             is_given_up: store.is_given_up(id),
             is_result_unstored: store.is_result_unstored(id),
+            pieces,
+            is_copy,
         })
     };
     jobs.streams.batch(id).into_iter().flat_map(|batch| &batch.ids).filter_map(outgoing).collect()
+}
+
+fn pieces_of_batch(
+    engine: &Engine,
+    now: Instants,
+    id: BatchId,
+    (first_job, first_position): (Index, u32),
+) -> Vec<Piece> {
+    // Pieces are small beside messages, so a page has more of them.
+    let mut room = Room { count_max: 4 * BATCH_MAX, count: 0, bytes: 0 };
+    let bytes_of = |piece: &Piece| {
+        let in_memory = if let PieceKind::Step(line, _) = &piece.kind { line.value.len() } else { 0 };
+        in_memory + piece.value.map_or(0, |value| value.bytes as usize)
+    };
+    let jobs = engine.jobs.streams.batch(id).into_iter().flat_map(|batch| &batch.ids).filter(|id| **id >= first_job);
+    let pieces = jobs.filter(|id| !engine.jobs.joins.is_join(**id)).filter_map(|&id| {
+        let token = engine.store.peek_in_transit(now, id)?.token;
+        Some(engine.jobs.steps.pieces(id, token, now.log_ms, if id == first_job { first_position } else { 0 }))
+    });
+    pieces.flatten().take_while(|piece| room.take(bytes_of(piece))).collect()
 }
 
 fn subscription_page(

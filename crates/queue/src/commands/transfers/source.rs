@@ -92,7 +92,9 @@ pub(super) fn depart(engine: &mut Engine, at: At, mut batch: Batch, version: u64
 pub(super) fn settle(engine: &mut Engine, id: BatchId, verdict: &Verdict, other_group: Option<u32>) {
     let Some(Batch { of, to, ids, .. }) = engine.jobs.streams.end(id) else { return };
     engine.has_transferred = true;
-    let moved = Vec::from_iter(verdict.stored.iter().copied().filter(|(id, _)| ids.binary_search(id).is_ok()));
+    let stored = verdict.stored.iter().copied().filter(|(id, _)| ids.binary_search(id).is_ok());
+    // A join stays with its members, so its target has got only a copy.
+    let (copied, moved): (Vec<_>, Vec<_>) = stored.partition(|(id, _)| engine.jobs.joins.is_join(*id));
     // Nobody has seen the id of a message on its way to a partition.
     if of.kind != MoveKind::ToPartitions {
         let due = engine.jobs.moves.traces.add(&engine.store, &to, &moved);
@@ -109,7 +111,7 @@ pub(super) fn settle(engine: &mut Engine, id: BatchId, verdict: &Verdict, other_
 
     match of.kind {
         MoveKind::DeadLetters => {
-            for id in &verdict.rejected {
+            for id in verdict.rejected.iter().chain(copied.iter().map(|(id, _)| id)) {
                 keep_dead_letter(engine, &of.queue, *id);
             }
             engine.jobs.moves.update_due(&engine.store, &of.queue);

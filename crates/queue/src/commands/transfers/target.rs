@@ -4,6 +4,7 @@
 //! a repeated batch gets the same answer and stores nothing. A dead letter's *dormant* options, its unique key and its
 //! limit of deliveries, are remembered without being enforced in this queue.
 
+use bytes::Bytes;
 use trine_primitives::bugs::{self, Bug};
 use trine_primitives::ids::{At, Index};
 use trine_primitives::ledger::{Payer, Terms};
@@ -19,7 +20,7 @@ use crate::jobs::moves::origins::Dormant;
 use crate::legacy::copy_ids;
 use crate::lifecycle::Engine;
 use crate::request::transfer::{
-    BatchId, Copied, JobRecord, Move, MoveKind, PublishNumber, Standing, Supply, Target, Verdict,
+    BatchId, Copied, JobRecord, Move, MoveKind, Piece, PublishNumber, Standing, Supply, Target, Verdict,
 };
 use crate::request::{CopyKind, MovedCopy, NewMessage, Via};
 use crate::store::Store;
@@ -32,6 +33,16 @@ pub(super) struct Page<'a> {
     pub(super) batch: &'a EnqueueBatch,
     /// As in `NewMessage::is_admitted`.
     pub(super) is_admitted: bool,
+}
+
+/// Keeps pieces of the jobs that a batch will bring.
+pub(super) fn stage(engine: &mut Engine, from: u32, id: BatchId, pieces: Vec<(Piece, Bytes)>) {
+    // Nothing would take the late pieces of a former leader.
+    if engine.jobs.streams.earlier_verdict(from, id).is_none() {
+        for (piece, bytes) in pieces {
+            engine.jobs.steps.stage(&engine.store, (from, id.number), piece, bytes);
+        }
+    }
 }
 
 /// Stores the jobs of a batch from a group in their order, up to the first one that has to wait.
@@ -60,7 +71,17 @@ pub(super) fn arrive(
             continue;
         }
         let standing = standings.iter().find(|(id, _)| *id == old_id).map_or(Standing::Current, |(_, it)| *it);
+        let origin = (from, id.number, old_id);
+        let has_pieces = job.pieces.is_some();
+        if job.pieces.is_some_and(|count| !engine.jobs.steps.has_staged(origin, count)) {
+            verdict.error =
+                Some(Error::new(ErrorCode::Overloaded, format!("the data of job {old_id} has not all arrived")));
+            break;
+        }
         let Err(error) = store_job(engine, at, new_id, of.kind, (job, standing), page, message) else {
+            if has_pieces && engine.store.is_live(new_id) {
+                engine.jobs.steps.adopt_staged(&engine.store, new_id, origin, of.kind == MoveKind::DeadLetters);
+            }
             verdict.stored.push((old_id, new_id));
             continue;
         };
@@ -81,6 +102,7 @@ pub(super) fn arrive(
         }
     }
     engine.store.ledger.set_payer(Some(payer_of_entry));
+    engine.jobs.steps.drop_staged((from, id.number));
     engine.jobs.streams.record_verdict(from, id, verdict.clone());
     verdict
 }
@@ -109,6 +131,7 @@ fn store_job(
     let terms = (!job.payer.is_nobody()).then(|| Terms { identity: job.payer, administers: true, ..Terms::default() });
     engine.store.ledger.set_payer(Some(terms.map(Payer::from).unwrap_or_default()));
 
+    let is_copy = job.is_copy;
     let copy_kind = if kind == MoveKind::DeadLetters { CopyKind::DeadLetter } else { CopyKind::Task };
     let copy = MovedCopy {
         steps: job.steps,
@@ -135,6 +158,9 @@ fn store_job(
     }
     let new = NewMessage::decode(&single.enqueue).with_headers(headers).via(via(Some(kind))).admitted(is_admitted);
     store_copy(engine, at, id, &single, new, copy)?;
+    if is_copy && engine.store.is_live(id) {
+        engine.store.update_link(id, |link| link.is_copy = true);
+    }
     if is_at_end {
         engine.store.lift_default_limit(id);
     }
@@ -167,15 +193,24 @@ fn check_takes_moves(store: &Store, name: &str, kind: MoveKind, body_bytes: usiz
     }
 }
 
-/// Stores the new ones among the messages of a subscription, up to the first one that has to wait.
+/// What a stream of numbered messages brings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Copies {
+    OfTopic { to_listener: bool },
+    Endings,
+}
+
+/// Stores the new ones among the messages of a subscription or an outbox, up to the first one that has to wait.
 pub(super) fn copy(
     engine: &mut Engine,
     at: At,
     (from, subscription): (u32, u64),
     numbers: &[PublishNumber],
     Page { batch, is_admitted }: Page<'_>,
-    to_listener: bool,
+    copies: Copies,
 ) -> Copied {
+    let to_listener = copies == Copies::OfTopic { to_listener: true };
+    let via = if copies == Copies::Endings { Via::Ending } else { Via::Topic };
     // The late copy of a former leader would stay in a temporary queue for ever, or follow those of the next subscription.
     if engine.jobs.streams.is_closed(at, from, subscription) {
         return Copied { count: 0, error: Some(invalid("the subscription has ended")) };
@@ -186,7 +221,7 @@ pub(super) fn copy(
     let mut single = Single::new(&batch.queue);
     for ((id, message), number) in (engine.store.first_id(at)..).zip(&batch.messages).zip(numbers) {
         if *number > highest || bugs::has(Bug::RepeatedPublishStored) {
-            let new = single.decode(message).via(Via::Topic).admitted(is_admitted && !bugs::has(Bug::SecondAdmission));
+            let new = single.decode(message).via(via).admitted(is_admitted && !bugs::has(Bug::SecondAdmission));
             let keeps_up =
                 if to_listener && !is_admitted { check_keeps_up(&engine.store, &batch.queue) } else { Ok(()) };
             if let Err(error) = keeps_up.and_then(|()| store_message(engine, at, id, &new, None)) {

@@ -33,6 +33,12 @@ impl Explainer<'_> {
             let members = counted(members, "member", "members");
             return Some(cause("Join", format!("it follows the {members} of its join: {states}")));
         }
+        if jobs.joins.is_blocked_member(store, id) {
+            return Some(cause(
+                "InFlightMax",
+                "it waits for its turn, because its map limits how many jobs run at once",
+            ));
+        }
         if store.is_blocked(id) {
             // Clients know this cause as `InFlightMax`: a unique key allows one job in flight.
             if let Some(holder) = jobs.unique_keys.runs_after(store, id) {

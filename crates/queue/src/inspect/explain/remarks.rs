@@ -83,7 +83,9 @@ impl Explainer<'_> {
         if !jobs.stays_when_dead(store, id) {
             remarks.extend(self.dead_letters_remark());
         } else if store.has_dead_letter_queue(self.slot) {
-            let why = if jobs.joins.involves(store, id) {
+            let why = if store.link_of(id).is_copied {
+                "the dead-letter queue has got a copy of this join, which needs its members"
+            } else if jobs.joins.involves(store, id) {
                 "it belongs to a join"
             } else {
                 "it has gone round in dead-letter queues or is too large for the next one"
@@ -107,7 +109,10 @@ impl Explainer<'_> {
         let other_blocked = overflow::spared(self.store, self.slot).messages.saturating_sub(joins);
         if other_blocked > 0 {
             let wait = counted(other_blocked, "delayed job waits", "delayed jobs wait");
-            remarks.push(cause("InFlightMax", format!("{wait} for an earlier one with the same unique key to stop")));
+            remarks.push(cause(
+                "InFlightMax",
+                format!("{wait} for an earlier one with the same unique key to stop, or for a turn in a map"),
+            ));
         }
         remarks.extend(self.dead_letters_remark());
         let staying = self.jobs.moves.count_staying(self.slot) as u64;

@@ -19,9 +19,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use serde::{Deserialize, Serialize};
 use trine_primitives::ids::Index;
-use trine_protocol::limits::{STEPS_BYTES_MAX, TTL_MS_MAX};
+use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::phrases::{self, NO_RESULT};
-use trine_protocol::queue::{Cause, JobPlace, JobState, Receipt, StepAction, StepKind, StepState, TakeStep};
+use trine_protocol::queue::{
+    Cause, JobPlace, JobState, Receipt, STEPS_BYTES_OF_LEVEL_6, StepAction, StepKind, StepState, TakeStep,
+};
 
 use super::results::call_of;
 use super::step::{Failure, Step};
@@ -31,6 +33,9 @@ use crate::jobs::tombstones::describe_end;
 use crate::request::transfer::{CallState, Interest, OpenCall, Work};
 use crate::store::Store;
 use crate::store::side_table::Row;
+
+/// With fewer bytes left for its steps, a job gets only the shortest reason for a failed call.
+const ROOM_FOR_REASONS_MIN: usize = STEPS_BYTES_OF_LEVEL_6 / 4;
 
 /// The queue that a called job was sent to, and its unique key.
 pub(crate) type CallKey = (String, String);
@@ -46,6 +51,9 @@ pub(super) struct Watch {
     /// A stalled worker may still send the called job again: see [`OpenCall::may_be_resent`]. Only set without a
     /// caller.
     may_be_resent: bool,
+    /// See [`OpenCall::next_place`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next_place: Option<u32>,
 }
 
 impl Row for Watch {
@@ -112,6 +120,7 @@ impl Step {
             | CallState::Unstored
             | CallState::GivenUp
             | CallState::Moved { .. }
+            | CallState::Outcomes { .. }
             | CallState::Unknown => return false,
         }
         true
@@ -121,7 +130,7 @@ impl Step {
         let JobPlace { queue, id } = self.job.as_ref().expect("a watched call has its job");
         self.value = format!("job {id} of queue '{queue}' {NO_RESULT}{why}");
         // If hundreds of calls fail, their reasons must leave room for the steps that compensate them.
-        if room < STEPS_BYTES_MAX / 4 {
+        if room < ROOM_FOR_REASONS_MIN {
             self.value = phrases::shortest_fate(why).to_owned();
         }
         self.due_ms = now_ms;
@@ -152,12 +161,13 @@ impl Steps {
         following.take_while(move |((name, _), _)| name == queue).map(|((_, key), watch)| {
             let is_in_transit = watch.caller.is_some_and(|caller| store.is_in_transit(caller));
             let interest = if is_in_transit { Interest::Later } else { watch.interest };
-            OpenCall { key: key.clone(), id: watch.id, interest, may_be_resent: watch.may_be_resent }
+            let Watch { id, may_be_resent, next_place, .. } = *watch;
+            OpenCall { key: key.clone(), id, interest, may_be_resent, next_place }
         })
     }
 
     pub(crate) fn due_work(&self) -> impl Iterator<Item = Work> {
-        self.watches.iter().map(|((queue, _), _)| Work::Calls { queue: queue.clone() })
+        self.watches.iter().map(|((queue, _), _)| Work::Calls { queue: queue.clone() }).chain(self.due_cancels())
     }
 
     pub(crate) fn take_woken(&mut self) -> impl Iterator<Item = Work> {
@@ -222,7 +232,11 @@ impl Steps {
     pub(super) fn watch(&mut self, caller: Index, position: usize) {
         let step = self.step(caller, position);
         let Some((call, id)) = step.watched_call() else { return };
-        self.insert_watch(call, Watch { id, caller: Some(caller), interest: step.interest(), may_be_resent: false });
+        let next_place = step.details.call.is_map.then_some(step.details.call.next_place);
+        self.insert_watch(
+            call,
+            Watch { id, caller: Some(caller), interest: step.interest(), may_be_resent: false, next_place },
+        );
     }
 
     fn insert_watch(&mut self, call: CallKey, watch: Watch) {
@@ -250,14 +264,17 @@ impl Steps {
             self.watches.remove(&call);
             if cleans_up {
                 let may_be_resent = self.step(caller, position).details.may_be_resent;
-                self.insert_watch(call, Watch { id, caller: None, interest: Interest::CleanUp, may_be_resent });
+                self.insert_watch(
+                    call,
+                    Watch { id, caller: None, interest: Interest::CleanUp, may_be_resent, next_place: None },
+                );
             }
         }
     }
 
     /// The same for all steps of a job that leaves its queue.
     pub(super) fn stop_watching_all(&mut self, store: &Store, caller: Index, cleans_up: bool) {
-        for position in self.positions(caller, |step| !step.details.watched_key.is_empty()) {
+        for position in self.open_positions(caller, |step| !step.details.watched_key.is_empty()) {
             self.stop_watching(store, caller, position, cleans_up);
         }
     }
@@ -318,10 +335,6 @@ impl Steps {
         }
     }
 
-    fn position_of_call(&self, caller: Index, (_, key): &CallKey) -> Option<usize> {
-        self.of_job(caller).position(|step| step.details.watched_key == *key)
-    }
-
     /// [`Steps::tell_caller`] for a caller whose worker gets the step as an answer, and so need not be woken for it.
     pub(crate) fn tell_running_caller(&mut self, store: &Store, caller: Index, call: &CallKey, state: &CallState) {
         let Some(position) = self.position_of_call(caller, call) else { return };
@@ -343,8 +356,16 @@ impl Steps {
             }
             return Effects::new();
         }
-        let room = STEPS_BYTES_MAX.saturating_sub(self.bytes_of(caller));
+        if let CallState::Outcomes { from, list, next } = state {
+            let Some(result) = self.take_outcomes(store, (caller, position), (*from, list, *next)) else {
+                self.update_watch(caller, position);
+                return Effects::new();
+            };
+            return self.tell_caller(store, caller, call, &result);
+        }
+        let room = store.rules.step_limits().bytes.saturating_sub(self.bytes_of(caller));
         if self.edit(caller, position, |step| step.learn(state, room, store.time.now.log_ms)) {
+            self.move_to_disk(store, caller, position);
             let may_be_resent = self.step(caller, position).details.may_be_resent;
             let is_released =
                 !may_be_resent && matches!(self.results.state_of(call), Some(CallState::Done { cached_as: None, .. }));
@@ -390,6 +411,9 @@ impl Steps {
     pub(crate) fn moved_away(&mut self, store: &Store, id: Index) {
         // `false`: nothing is cleaned up, because the job takes its calls along.
         self.stop_watching_all(store, id, false);
+        self.forget_targets(id);
+        // The stream has moved too. This copy stays only for readers who are behind.
+        self.streams.by_job.update(&id, |stream| stream.keep_ms = 0);
         if let Some(call) = call_of(store, id)
             && let Some(Caller(caller)) = self.callers.remove(&id)
             && let Some(position) = self.position_of_call(caller, &call)
@@ -400,8 +424,8 @@ impl Steps {
     }
 
     pub(super) fn check_calls(&self, store: &Store) {
-        for (id, list) in self.by_job.iter().filter(|(id, _)| !store.is_in_transit(**id)) {
-            for (call, called) in list.steps.iter().filter_map(Step::watched_call) {
+        for (id, _) in self.by_job.iter().filter(|(id, _)| !store.is_in_transit(**id)) {
+            for (call, called) in self.of_job(*id).filter_map(Step::watched_call) {
                 let is_local = self.callers.get(&called) == Some(&Caller(*id));
                 assert!(is_local || self.watches.contains(&call), "nothing watches {call:?} for job {id}");
             }

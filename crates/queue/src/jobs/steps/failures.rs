@@ -20,11 +20,11 @@ use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::BACK_OFF_MS_MAX;
 use trine_protocol::queue::{
-    ATTEMPTS_DEFAULT, BackOff, Receipt, StepEntry, StepFailure, StepHistory, StepKind, StepName, StepState,
+    ATTEMPTS_DEFAULT, BackOff, Receipt, StepEntry, StepFailure, StepKind, StepName, StepState,
 };
 
+use super::Steps;
 use super::step::{Failure, Step};
-use super::{Steps, job_keys};
 use crate::store::Store;
 
 impl Step {
@@ -33,7 +33,7 @@ impl Step {
     }
 
     /// Whether it will get an outcome without any request of a worker.
-    fn ends_by_itself(&self, now_ms: u64) -> bool {
+    pub(super) fn ends_by_itself(&self, now_ms: u64) -> bool {
         let is_pending = match self.kind {
             StepKind::Run => false,
             StepKind::Sleep | StepKind::Wait => self.due_ms > now_ms,
@@ -48,31 +48,12 @@ impl Step {
 impl Steps {
     /// Whether a delivery has reported a failure of a function that has attempts left.
     pub(crate) fn retries_step(&self, Receipt { id, token }: Receipt) -> bool {
-        self.of_job(id).any(|step| step.state == StepState::Waiting && step.details.failed_by == token)
+        self.open_steps(id).any(|(_, step)| step.state == StepState::Waiting && step.details.failed_by == token)
     }
 
     /// Whether a function of a job has failed so often.
     pub(crate) fn has_used_attempts(&self, id: Index, attempts: u32) -> bool {
-        self.of_job(id).any(|step| step.is_failed_function() && step.details.failures >= attempts)
-    }
-
-    /// Returns all steps of a job that has begun, and lets its delivery wait for those that are not over. Otherwise a job
-    /// with n calls would need n entries each time that one of them wakes it.
-    pub(crate) fn resume(&mut self, store: &Store, Receipt { id, token }: Receipt) -> StepHistory {
-        let now_ms = store.time.now.log_ms;
-        let history = self.by_job.update(&id, |list| {
-            list.resumed_by = Some(token);
-            for step in list.steps.iter_mut().filter(|step| step.ends_by_itself(now_ms) && !step.details.is_ignored) {
-                step.awaited_by = token;
-            }
-            StepHistory {
-                key: list.key.clone(),
-                blocks_key: job_keys::blocks_ordering_key(store, id),
-                steps: list.steps.iter().map(|step| step.to_entry(now_ms, token)).collect(),
-                wait_ms: 0,
-            }
-        });
-        history.expect("the job has begun")
+        self.open_steps(id).any(|(_, step)| step.is_failed_function() && step.details.failures >= attempts)
     }
 
     /// Undoes the failures that a new delivery has to try again. Until then, a dead letter still shows them.
@@ -80,7 +61,7 @@ impl Steps {
         let is_affected =
             |step: &Step| (step.redriven && !step.is_polled_by_worker()) || step.details.failure == Failure::Unlimited;
         let now_ms = store.time.now.log_ms;
-        for position in self.positions(id, is_affected) {
+        for position in self.open_positions(id, is_affected) {
             self.reopen_call(store, id, position);
             self.edit(id, position, |step| {
                 let is_final = step.is_handled() && !bugs::has(Bug::HandledFailureReopened);
@@ -136,6 +117,7 @@ impl Steps {
         }
         let entry = step.to_entry(now_ms, token);
         self.put(store, id, Some(step))?;
+        self.void_events_of_step(id, &failure.name);
         if is_last && attempts_max.is_some() {
             self.by_job.update(&id, |list| list.advanced_by = token);
         }
@@ -168,14 +150,13 @@ impl Steps {
     /// Lets a job no longer wait for these steps.
     /// `is_abandoned` also marks them, so that a replay goes on without them even if they have ended since.
     pub(crate) fn ignore(&mut self, id: Index, names: &[StepName], is_abandoned: bool) {
-        self.by_job.update(&id, |list| {
-            for name in names {
-                let Some(position) = list.position(name.kind, &name.name) else { continue };
-                let step = &mut list.steps[position];
+        for name in names {
+            let Some(position) = self.position(id, name.kind, &name.name) else { continue };
+            self.edit(id, position, |step| {
                 step.awaited_by = 0;
                 step.details.is_ignored = true;
                 step.details.is_abandoned |= is_abandoned;
-            }
-        });
+            });
+        }
     }
 }

@@ -5,10 +5,11 @@
 
 use trine_primitives::ids::Index;
 use trine_primitives::record;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::step::Step;
 use crate::store::Store;
+use crate::store::job_options::{JobOptions, Link};
 
 /// The unique key of a job that a step has called begins like this.
 const CALL_PREFIX: &str = "step:";
@@ -21,9 +22,10 @@ const HASH_DIGITS: usize = 32;
 
 /// Whether a step of another job has sent this one.
 pub(super) fn was_called(store: &Store, id: Index) -> bool {
-    store
-        .unique_key_of(id)
-        .is_some_and(|key| key.starts_with(CALL_PREFIX) && (!store.rules.watches_calls || ends_with_hash(key)))
+    store.link_of(id).is_mapped
+        || store
+            .unique_key_of(id)
+            .is_some_and(|key| key.starts_with(CALL_PREFIX) && (!store.rules.watches_calls || ends_with_hash(key)))
 }
 
 /// Tells the keys of calls from those that a program has chosen, such as `step:7`.
@@ -43,7 +45,16 @@ fn has_watched_form(key: &str) -> bool {
 
 /// Whether a job holds an ordering key while it waits, or one of its callers does.
 pub(super) fn blocks_ordering_key(store: &Store, id: Index) -> bool {
-    store.key_of(id).is_some() || store.unique_key_of(id).is_some_and(|key| key.starts_with(CALL_UNDER_KEY_PREFIX))
+    store.key_of(id).is_some()
+        || store.link_of(id).is_under_key
+        || store.unique_key_of(id).is_some_and(|key| key.starts_with(CALL_UNDER_KEY_PREFIX))
+}
+
+/// The link of a member to the map whose step has this key.
+pub(crate) fn link_to_map(key: &str) -> Link {
+    let hash = key.rsplit([':', '/']).next().unwrap_or(key);
+    let is_under_key = key.starts_with(CALL_UNDER_KEY_PREFIX);
+    Link { is_mapped: true, map_hash: xxh3_64(hash.as_bytes()), is_under_key, ..Link::default() }
 }
 
 /// The idempotency key of a job that has no steps yet.
@@ -55,9 +66,20 @@ pub(super) fn idempotency_key(store: &Store, id: Index) -> String {
     {
         return hash.to_owned();
     }
+    // So do all jobs that a map has sent for one item.
+    if let Some(JobOptions { member: Some(member), link, .. }) = store.job_options.get(&id)
+        && link.is_mapped
+    {
+        return format!("{:032x}", xxh3_128(&record::encode(&(link.map_hash, member.index))));
+    }
+    format!("{:032x}", hash_of_send(store, id))
+}
+
+/// Differs between any two jobs.
+fn hash_of_send(store: &Store, id: Index) -> u128 {
     let message = &store.messages[id];
     let facts = (&*store.queues[message.slot].name, id, message.enqueued_ms, message.digest.0);
-    format!("{:032x}", xxh3_128(&record::encode(&facts)))
+    xxh3_128(&record::encode(&facts))
 }
 
 /// The unique key for the job that a step of `caller` sends, first or instead of its present one.
@@ -69,6 +91,7 @@ pub(super) fn call_key(store: &Store, caller: Index, caller_key: &str, step: &St
     let replaced = match (&step.job, own_key) {
         (Some(job), _) => format!("{:x}/", xxh3_128(&record::encode(job))),
         (None, Some(own_key)) => format!("{:x}/", xxh3_128(own_key.as_bytes())),
+        (None, None) if store.link_of(caller).is_mapped => format!("{:x}/", hash_of_send(store, caller)),
         (None, None) => String::new(),
     };
     let hash = xxh3_128(&record::encode(&(caller_key, &step.name)));

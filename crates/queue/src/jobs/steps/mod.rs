@@ -1,4 +1,7 @@
-//! The steps of a job: results, sleeps, waits for a signal, and calls of other jobs.
+//! The data of a job: its steps, and beside them its progress, its traceback and its stream of events. All of it is
+//! written under a receipt, moves with the job, and ends with it. Only the stream stays for a while.
+//!
+//! A step is a result, a sleep, a wait for a signal, or a call of another job.
 //!
 //! ```text
 //!   TakeStep: "waiting" --> Snooze --> its time, a signal, or the called job's end --> ready --> TakeStep: "done"
@@ -11,8 +14,14 @@
 //!
 //! | module | job |
 //! | --- | --- |
+//! | `table`, `values` | where steps are stored, and the values that are on disk |
+//! | `resume` | what a new delivery gets |
+//! | `progress`, `events`, `restarts` | the progress and the traceback; the stream, and which of its events count |
+//! | `moving` | how all of that gets to another queue |
 //! | `failures` | the attempts of a function, and when its failure is final |
 //! | `calls`, `results` | how the outcome of a called job gets to its caller |
+//! | `outcomes` | the same for a map |
+//! | `cancels` | how a called job ends with its caller |
 //! | `limits` | the sizes and quotas within which a step is stored |
 //! | `waits` | what a job waits for, in words |
 //!
@@ -26,32 +35,44 @@
 //! - Steps and callers belong to jobs that are in a queue.
 
 pub(crate) mod calls;
+pub(crate) mod cancels;
+mod events;
 mod failures;
 mod job_keys;
 mod limits;
+mod moving;
+mod outcomes;
+mod part;
+mod progress;
+mod restarts;
 mod results;
+mod resume;
 mod step;
+mod table;
+mod values;
 mod waits;
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use calls::{CallKey, Watch};
-pub(crate) use job_keys::is_watched;
+pub use events::JOB_STREAMS_MAX;
+pub(crate) use job_keys::{is_watched, link_to_map};
 use results::Results;
 use serde::{Deserialize, Serialize};
 use step::{Failure, Step, StepList};
 use trine_primitives::ids::Index;
-use trine_primitives::ledger::Usage;
 use trine_primitives::refusal::{invalid, too_large};
-use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, TTL_MS_MAX};
-use trine_protocol::queue::{JobPlace, JobSteps, Receipt, StepAction, StepKind, StepState, TakeStep};
+use trine_protocol::limits::TTL_MS_MAX;
+use trine_protocol::queue::{
+    JobPlace, JobSteps, LargeValue, Receipt, StepAction, StepKind, StepName, StepState, TakeStep,
+};
 use trine_protocol::{Error, ErrorCode};
+pub use values::JOB_DATA_BYTES_MAX;
 use waits::{Obstacle, Refusal};
 
-use super::event::{Effect, Effects, JobEvent, JobRef, Part};
-use crate::request::step_details::StepDetails;
 use crate::store::Store;
-use crate::store::side_table::{Records, Row, SideTable};
+use crate::store::side_table::{Row, SideTable};
 
 /// Bytes of the steps of all jobs in a group, from which no further job begins. Jobs that have begun may exceed it,
 /// because they free their room only by finishing.
@@ -87,12 +108,18 @@ pub(crate) struct Steps {
     /// The calls whose jobs the leader polls.
     watches: SideTable<CallKey, Watch>,
     pub(crate) results: Results,
+    cancels: SideTable<CallKey, cancels::Cancel>,
     /// Why a job could not begin its steps, and since when.
     refusals: SideTable<Index, Refusal>,
     /// The queues whose watches have changed since the leader last asked. No record has them.
     woken: BTreeSet<String>,
     /// The sum of the bytes in `by_job`.
     bytes: usize,
+    later: table::LaterSteps,
+    pub(crate) values: values::Values,
+    notes: progress::Notes,
+    pub(crate) streams: events::Streams,
+    staged: moving::Staged,
 }
 
 /// The kind of step that an action is about, and how long a new one waits.
@@ -118,36 +145,39 @@ impl Steps {
         self.by_job.contains(&id)
     }
 
-    /// The steps of a job as clients see them at this log time.
-    pub(crate) fn show(&self, store: &Store, id: Index, now_ms: u64) -> Option<JobSteps> {
+    /// The steps of a job from a position on, as clients see them at this log time.
+    pub(crate) fn show(&self, store: &Store, id: Index, now_ms: u64, first: usize) -> Option<JobSteps> {
         let list = self.by_job.get(&id)?;
         Some(JobSteps {
             key: list.key.clone(),
-            steps: list.steps.iter().map(|step| step.to_line(now_ms)).collect(),
+            steps: self.of_job(id).skip(first).map(|step| step.to_line(now_ms)).collect(),
             blocks_key: job_keys::blocks_ordering_key(store, id),
         })
     }
 
-    pub(crate) fn bytes_of(&self, id: Index) -> usize {
-        self.by_job.get(&id).map_or(0, |list| list.bytes)
+    /// How often the function of each step has failed.
+    pub(crate) fn failures_of(&self, id: Index) -> impl Iterator<Item = u32> {
+        self.of_job(id).map(|step| step.details.failures)
     }
 
-    pub(crate) fn count_of(&self, id: Index) -> usize {
-        self.by_job.get(&id).map_or(0, |list| list.steps.len())
+    /// The result of a step if it is in memory, or else its value on disk.
+    pub(crate) fn result_of(&self, id: Index, name: &StepName, now_ms: u64) -> (Option<Bytes>, Option<LargeValue>) {
+        match self.find(id, name.kind, &name.name).filter(|step| step.state_at(now_ms).0 == StepState::Done) {
+            Some(step) if step.details.large.is_none() => (Some(step.value.clone().into()), None),
+            done => (None, done.and_then(|step| step.details.large)),
+        }
     }
 
-    fn of_job(&self, id: Index) -> impl Iterator<Item = &Step> {
-        self.by_job.get(&id).into_iter().flat_map(|list| &list.steps)
-    }
-
-    fn find(&self, id: Index, kind: StepKind, name: &str) -> Option<&Step> {
-        let list = self.by_job.get(&id)?;
-        Some(&list.steps[list.position(kind, name)?])
+    /// Whether a step will get its outcome without any request of a worker.
+    pub(crate) fn is_pending(&self, id: Index, name: &StepName, now_ms: u64) -> bool {
+        self.find(id, name.kind, &name.name).is_some_and(|step| step.ends_by_itself(now_ms))
     }
 
     /// The steps that a job's newest delivery has found waiting.
     fn awaited<'a>(&'a self, store: &'a Store, id: Index) -> impl Iterator<Item = &'a Step> {
-        self.of_job(id).filter(move |step| store.delivery_of(id).is_some_and(|newest| newest.token == step.awaited_by))
+        // The job may have left its queue, and then has no steps.
+        let newest = self.has(id).then(|| store.delivery_of(id)).flatten().map(|delivery| delivery.token);
+        self.open_steps(id).map(|(_, step)| step).filter(move |step| Some(step.awaited_by) == newest)
     }
 
     /// Whether a delivery is the newest of its job, and has found a step waiting.
@@ -162,12 +192,12 @@ impl Steps {
 
     /// Whether a job's newest delivery has ended with a wait for steps.
     pub(crate) fn is_suspended(&self, store: &Store, id: Index) -> bool {
-        self.due_ms(store, id).is_some() && store.delivery_of(id).is_some_and(|delivery| delivery.is_snoozed())
+        self.awaited(store, id).next().is_some() && store.delivery_of(id).is_some_and(|delivery| delivery.is_snoozed())
     }
 
     /// Whether a job is suspended, and one of the steps that it waits for is due.
     pub(crate) fn can_resume(&self, store: &Store, id: Index) -> bool {
-        self.is_suspended(store, id) && self.due_ms(store, id).is_some_and(|due_ms| due_ms <= store.time.now.log_ms)
+        self.is_suspended(store, id) && self.awaited(store, id).any(|step| step.due_ms <= store.time.now.log_ms)
     }
 
     /// Whether a job has a step or a signal, which would be lost with it.
@@ -179,54 +209,10 @@ impl Steps {
     pub(crate) fn has_advanced(&self, Receipt { id, token }: Receipt) -> bool {
         self.by_job.get(&id).is_some_and(|list| list.advanced_by == token)
     }
-
-    /// What a job takes along to another queue, beside what [`Steps::show`] returns.
-    pub(crate) fn details_of(&self, id: Index) -> Vec<StepDetails> {
-        self.of_job(id).map(|step| StepDetails { failed_by: 0, ..step.details.clone() }).collect()
-    }
-
-    fn position(&self, id: Index, kind: StepKind, name: &str) -> Option<usize> {
-        self.by_job.get(&id)?.position(kind, name)
-    }
-
-    fn positions(&self, id: Index, is_wanted: impl Fn(&Step) -> bool) -> Vec<usize> {
-        self.of_job(id).enumerate().filter(|(_, step)| is_wanted(step)).map(|(position, _)| position).collect()
-    }
-
-    fn step(&self, id: Index, position: usize) -> &Step {
-        &self.by_job.get(&id).expect("the job has steps").steps[position]
-    }
 }
 
 /// Changing.
 impl Steps {
-    /// Prepares the steps of a job for its delivery in flight.
-    pub(crate) fn begin(&mut self, store: &Store, id: Index) -> Result<(), Error> {
-        if !self.has(id) {
-            self.put(store, id, None).inspect_err(|_| self.note_refusal(store, id, Obstacle::Quota))?;
-        }
-        if store.rules.watches_calls {
-            self.refusals.remove(&id);
-            self.reopen_failures(store, id);
-        }
-        Ok(())
-    }
-
-    /// The same for a worker that does not know of failures in the history. Returns all steps.
-    pub(crate) fn begin_without_history(&mut self, store: &Store, id: Index) -> Result<JobSteps, Error> {
-        // A redrive undoes a failure that was not handled.
-        let stays_failed = |step: &Step| step.is_failed_function() && (step.is_handled() || !step.redriven);
-        if self.of_job(id).any(|step| stays_failed(step) || step.details.is_abandoned) {
-            self.note_refusal(store, id, Obstacle::OldWorker);
-            // With this code, such a worker snoozes the job.
-            return Err(Error::new(ErrorCode::QueueFull, format!("job {id} {}", Obstacle::OldWorker.words())));
-        }
-        self.begin(store, id)?;
-        let mut shown = self.show(store, id, store.time.now.log_ms).expect("they were stored");
-        shown.steps.retain(|line| (line.kind, line.state) != (StepKind::Run, StepState::Waiting));
-        Ok(shown)
-    }
-
     fn note_refusal(&mut self, store: &Store, id: Index, obstacle: Obstacle) {
         if store.rules.begun_jobs_can_finish && !self.refusals.contains(&id) {
             self.refusals.insert(id, Refusal { obstacle, since_ms: store.time.now.log_ms });
@@ -238,9 +224,14 @@ impl Steps {
         let id = take.receipt.id;
         let step = self.find(id, kind_of(&take.action)?.0, &take.name).expect("it was taken");
         if step.details.failure == Failure::TooLarge {
+            let bytes_max = store.rules.step_limits().bytes;
+            let what = if step.details.call.is_map {
+                "the jobs of the map have run, but a result is above 1 MiB or"
+            } else {
+                "the called job has run, but its result is"
+            };
             let why = format!(
-                "the called job has run, but its result is not JSON or would give job {id} over {STEPS_BYTES_MAX} \
-                bytes of steps: store such results elsewhere"
+                "{what} not JSON or would give job {id} over {bytes_max} bytes of steps: store such results elsewhere"
             );
             return Err(Error::new(ErrorCode::TooLarge, why));
         }
@@ -291,7 +282,12 @@ impl Steps {
             let is_notified = callee.is_some() || !step.details.watched_key.is_empty();
             self.apply_action(store, &mut step, take, is_new, is_notified);
         }
-        let has_advanced = is_new || step.state != state_before;
+        let is_reached = store.rules.keeps_job_data && step.is_early_signal();
+        if is_reached {
+            step.details.is_ignored = false;
+            step.due_ms = now_ms;
+        }
+        let has_advanced = is_new || is_reached || step.state != state_before;
 
         self.put(store, id, Some(step))?;
         if has_advanced {
@@ -341,16 +337,19 @@ impl Steps {
     pub(crate) fn signal(&mut self, store: &Store, id: Index, name: &str, value: &str) -> Result<StepState, Error> {
         let now_ms = store.time.now.log_ms;
         let stored = self.find(id, StepKind::Wait, name);
+        let is_early = stored.is_none() && store.rules.keeps_job_data;
         let mut step =
             stored.map_or_else(|| Step::new(StepKind::Wait, name, now_ms, TTL_MS_MAX), |step| step.at(now_ms));
         if step.state != StepState::Waiting {
             return Ok(step.state);
         }
         let waits = self.of_job(id).filter(|step| step.kind == StepKind::Wait);
-        let bytes = value.len() + waits.map(|step| step.value.len()).sum::<usize>();
-        if bytes > SIGNALS_BYTES_MAX {
-            return Err(too_large("sum of the job's signals", bytes, SIGNALS_BYTES_MAX));
+        let bytes = value.len() + waits.map(Step::value_bytes).sum::<usize>();
+        let bytes_max = store.rules.step_limits().signal_bytes;
+        if bytes > bytes_max {
+            return Err(too_large("sum of the job's signals", bytes, bytes_max));
         }
+        step.details.is_ignored |= is_early;
         step.finish(value, now_ms);
         self.put(store, id, Some(step))?;
         Ok(StepState::Waiting)
@@ -364,7 +363,7 @@ impl Steps {
             let still_waits = step.details.is_failure_unseen || step.details.failure == Failure::GivingUp;
             step.has_failed() && step.awaited_by == token && !still_waits
         };
-        for position in self.positions(id, was_raised) {
+        for position in self.open_positions(id, was_raised) {
             self.edit(id, position, |step| step.awaited_by = 0);
             // If a job has caught a failure, its later attempts have to meet that failure too. A worker that has used
             // `resume` reports such a catch itself. For an older one, the snooze is the only sign, so the failure
@@ -379,33 +378,22 @@ impl Steps {
         Some(Suspension { due_ms: self.due_ms(store, id)?, has_advanced: advanced_by == token })
     }
 
-    /// Gives the copy of a job the steps that it had in its last queue. A move is never refused for their size.
-    pub(crate) fn adopt(&mut self, store: &Store, id: Index, steps: JobSteps, details: Vec<StepDetails>) {
-        let mut list = StepList {
-            key: steps.key,
-            steps: steps.steps.into_iter().map(|line| Step::from_line(line, store.time.now.log_ms)).collect(),
-            identity: store.ledger.identity(),
-            ..StepList::default()
-        };
-        for (step, details) in list.steps.iter_mut().zip(details) {
-            step.redriven |= details.failures > 0 || details.failure == Failure::TooLarge;
-            step.details = details;
+    /// Lets a delivery no longer wait for a call.
+    pub(crate) fn stop_awaiting_call(&mut self, id: Index, name: &str) {
+        if let Some(position) = self.position(id, StepKind::Call, name) {
+            self.edit(id, position, |step| step.awaited_by = 0);
         }
-        list.bytes = list.count_bytes();
-        let count = list.steps.len();
-        self.insert(id, list);
-        (0..count).for_each(|position| self.watch(id, position));
     }
 
-    /// Changes a stored step, whatever the limits say.
-    fn edit<T>(&mut self, id: Index, position: usize, change: impl FnOnce(&mut Step) -> T) -> T {
-        let mut list = self.remove(id).expect("the job has steps");
-        let step = &mut list.steps[position];
-        list.bytes -= step.bytes();
-        let result = change(step);
-        list.bytes += step.bytes();
-        self.insert(id, list);
-        result
+    /// Whether a call waits for a job that the cluster does not watch for it.
+    pub(crate) fn is_polled(&self, id: Index, name: &str) -> bool {
+        self.find(id, StepKind::Call, name)
+            .is_some_and(|step| step.state == StepState::Waiting && step.is_polled_by_worker())
+    }
+
+    /// Whether a delivery has found a call waiting.
+    pub(crate) fn awaits_call(&self, Receipt { id, token }: Receipt, name: &str) -> bool {
+        self.find(id, StepKind::Call, name).is_some_and(|step| step.awaited_by == token)
     }
 
     fn call_key(&self, store: &Store, caller: Index, step: &Step) -> String {
@@ -413,79 +401,6 @@ impl Steps {
             Some(list) => job_keys::call_key(store, caller, &list.key, step),
             None => job_keys::call_key(store, caller, &job_keys::idempotency_key(store, caller), step),
         }
-    }
-
-    fn count_bytes(&self) -> usize {
-        self.by_job.iter().map(|(_, list)| list.bytes).sum()
-    }
-
-    fn insert(&mut self, id: Index, list: StepList) {
-        self.bytes += list.bytes;
-        self.by_job.insert(id, list);
-    }
-
-    fn remove(&mut self, id: Index) -> Option<StepList> {
-        let list = self.by_job.remove(&id)?;
-        self.bytes -= list.bytes;
-        Some(list)
-    }
-
-    /// Makes the step due that waits for a job which has died or is leaving.
-    fn notify_caller(&mut self, store: &Store, callee: JobRef) -> Effects {
-        let Some(Caller(caller)) = self.callers.remove(&callee.id) else { return Effects::new() };
-        let queue = &store.queues[callee.slot].name;
-        let calls_it = |step: &Step| step.job.as_ref().is_some_and(|job| *job.queue == **queue && job.id == callee.id);
-        // The caller may have left its queue meanwhile.
-        let Some(position) = self.of_job(caller).position(calls_it) else { return Effects::new() };
-        self.by_job.update(&caller, |list| list.steps[position].due_ms = store.time.now.log_ms);
-        vec![Effect::WakeIfDue(caller)]
-    }
-
-    #[inline(never)]
-    fn job_changed(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
-        let has_ended = matches!(event, JobEvent::Left { .. } | JobEvent::Died { .. });
-        match event {
-            JobEvent::Left { .. } => {
-                // `true`: the leader still has to clean up after the job's calls.
-                self.stop_watching_all(store, job.id, true);
-                self.remove(job.id);
-                self.refusals.remove(&job.id);
-            }
-            JobEvent::Revived => self.mark_redriven(job.id),
-            JobEvent::RunNow { was_delayed: true }
-                if !store.rules.retry_keeps_sleeps || self.is_suspended(store, job.id) =>
-            {
-                self.end_sleeps(job.id, store.time.now.log_ms);
-            }
-            JobEvent::Requeued if self.is_suspended(store, job.id) => return vec![Effect::RestartAge(job.id)],
-            // A dead job keeps its steps for its redrive.
-            JobEvent::Died { .. } => {}
-            JobEvent::Requeued | JobEvent::RunNow { .. } | JobEvent::Delivered | JobEvent::DeliveryUnused { .. } => {
-                return Effects::new();
-            }
-        }
-        match results::call_of(store, job.id) {
-            Some(call) => self.called_job_changed(store, job.id, &call, event),
-            None if has_ended => self.notify_caller(store, job),
-            None => Effects::new(),
-        }
-    }
-
-    /// Marks the steps of a redriven job, so that its next delivery tries the failed ones again.
-    fn mark_redriven(&mut self, id: Index) {
-        self.by_job.update(&id, |list| {
-            for step in &mut list.steps {
-                step.redriven = true;
-            }
-        });
-    }
-
-    fn end_sleeps(&mut self, id: Index, now_ms: u64) {
-        self.by_job.update(&id, |list| {
-            for step in list.steps.iter_mut().filter(|step| step.kind == StepKind::Sleep) {
-                step.due_ms = step.due_ms.min(now_ms);
-            }
-        });
     }
 }
 
@@ -496,74 +411,12 @@ fn await_call(step: &mut Step, job: &JobPlace, now_ms: u64, is_notified: bool) {
     step.redriven = step.redriven && has_moved;
     step.job = Some(job.clone());
     step.unique.clear();
+    step.details.call.target.clear();
+    step.details.call.opened = None;
     step.value.clear();
     let poll_ms = (now_ms.saturating_sub(step.since_ms) / 4).clamp(POLL_MS_MIN, POLL_MS_MAX);
     // `TTL_MS_MAX` stands for never: the end of the called job makes the step due.
     step.due_ms = now_ms + if is_notified { TTL_MS_MAX } else { poll_ms };
-}
-
-impl Part for Steps {
-    #[inline(always)]
-    fn on_event(&mut self, store: &Store, job: JobRef, event: JobEvent) -> Effects {
-        // A called job has options, and its caller may be in another group.
-        let may_be_called = matches!(event, JobEvent::Left { .. }) && !store.job_options.is_empty();
-        let is_unused = self.by_job.is_empty() && self.callers.is_empty() && self.refusals.is_empty();
-        if is_unused && !may_be_called { Effects::new() } else { self.job_changed(store, job, event) }
-    }
-
-    fn next_due_ms(&self) -> Option<u64> {
-        self.results.next_due_ms()
-    }
-
-    fn expire_next(&mut self, store: &Store) -> Effects {
-        self.results.expire_next(store.time.now.log_ms);
-        Effects::new()
-    }
-
-    fn has_rows(&self) -> bool {
-        !self.by_job.is_empty()
-            || !self.callers.is_empty()
-            || !self.watches.is_empty()
-            || !self.results.rows.is_empty()
-            || !self.results.retired.is_empty()
-            || !self.refusals.is_empty()
-    }
-
-    fn tables(&self) -> Vec<&dyn Records> {
-        vec![&self.by_job, &self.callers, &self.watches, &self.results.rows, &self.results.retired, &self.refusals]
-    }
-
-    fn tables_mut(&mut self) -> Vec<&mut dyn Records> {
-        vec![
-            &mut self.by_job,
-            &mut self.callers,
-            &mut self.watches,
-            &mut self.results.rows,
-            &mut self.results.retired,
-            &mut self.refusals,
-        ]
-    }
-
-    fn rebuild(&mut self, _: &Store) {
-        self.bytes = self.count_bytes();
-        self.results.bytes = self.results.count_bytes();
-    }
-
-    fn usage(&self) -> Vec<Usage> {
-        self.by_job.ledger.usage(self.fill()).collect()
-    }
-
-    fn check_invariants(&self, store: &Store) {
-        assert!(self.callers.iter().all(|(id, _)| store.is_live(*id)), "a caller of no message");
-        for (id, list) in self.by_job.iter() {
-            assert!(store.is_live(*id), "steps of no message");
-            assert_eq!(list.bytes, list.count_bytes(), "steps of {id}");
-        }
-        assert_eq!(self.bytes, self.count_bytes(), "bytes of steps");
-        assert_eq!(self.results.bytes, self.results.count_bytes(), "bytes of results");
-        assert!(self.refusals.iter().all(|(id, _)| store.is_live(*id)), "a refusal of no message");
-        self.check_calls(store);
-    }
 }
 
 #[cfg(test)]
@@ -571,6 +424,7 @@ mod tests {
     use trine_protocol::queue::JobState;
 
     use super::*;
+    use crate::jobs::event::{Effect, JobEvent, JobRef, Part};
     use crate::store::job_options::JobOptions;
     use crate::store::tests::{QUEUE, SLOT, deliver, with_jobs};
 

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::{Identity, Table};
-use trine_protocol::limits::STEPS_BYTES_MAX;
 use trine_protocol::{Error, ErrorCode};
 
 use super::calls::CallKey;
@@ -83,6 +82,13 @@ pub(super) fn call_of(store: &Store, id: Index) -> Option<CallKey> {
     Some((store.queue_of(id).name.to_string(), key.to_owned()))
 }
 
+fn text_within_limit(store: &Store, value: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(value);
+    // Bytes that are not UTF-8 grow when they are replaced.
+    let bytes = if store.rules.keeps_job_data { text.len() } else { value.len() };
+    (bytes <= store.rules.step_limits().value_bytes).then(|| text.into_owned())
+}
+
 impl Results {
     /// Keeps the result of a job with this unique key that is about to be acknowledged. Returns false if no caller would collect it.
     pub(crate) fn keep(&mut self, store: &Store, id: Index, key: &str, value: &[u8], is_cached: bool) -> bool {
@@ -93,7 +99,7 @@ impl Results {
         if !self.rows.contains(&call) {
             let result = CallResult {
                 id,
-                value: (value.len() <= STEPS_BYTES_MAX).then(|| String::from_utf8_lossy(value).into_owned()),
+                value: text_within_limit(store, value),
                 is_cached,
                 until_ms: store.time.now.log_ms + UNCOLLECTED_MS,
                 identity: store.sender_of(id),

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::limits::TTL_MS_MAX;
-use trine_protocol::queue::{JobPlace, StepEntry, StepKind, StepLine, StepState};
+use trine_protocol::queue::{JobPlace, JobState, StepEntry, StepKind, StepLine, StepState};
 
 pub(super) use crate::request::step_details::Failure;
 use crate::request::step_details::StepDetails;
@@ -20,8 +20,9 @@ pub(super) const OVERHEAD_BYTES: usize = 128;
 pub(super) struct StepList {
     /// The job's idempotency key, which is the same in all its attempts and after a move.
     pub(super) key: String,
+    /// The first ones: see `table`.
     pub(super) steps: Vec<Step>,
-    /// What they count in the limits.
+    /// What all of them take in memory.
     pub(super) bytes: usize,
     /// Who has last made them larger, and so pays for them.
     pub(super) identity: Identity,
@@ -33,13 +34,8 @@ pub(super) struct StepList {
 }
 
 impl StepList {
-    /// The position of a step. Kind and name together identify it.
-    pub(super) fn position(&self, kind: StepKind, name: &str) -> Option<usize> {
-        self.steps.iter().position(|step| step.kind == kind && step.name == name)
-    }
-
-    pub(super) fn count_bytes(&self) -> usize {
-        OVERHEAD_BYTES + self.steps.iter().map(Step::bytes).sum::<usize>()
+    pub(super) fn count_bytes<'a>(steps: impl Iterator<Item = &'a Step>) -> usize {
+        OVERHEAD_BYTES + steps.map(Step::bytes).sum::<usize>()
     }
 }
 
@@ -63,6 +59,7 @@ pub(super) struct Step {
     pub(super) kind: StepKind,
     pub(super) state: StepState,
     /// Its result or its failure. In a call that still waits, why the called job had no result at the last poll.
+    /// Only the start of a result that is on disk.
     pub(super) value: String,
     /// When a sleep ends, a wait times out, or a call polls its job next.
     pub(super) due_ms: u64,
@@ -90,7 +87,7 @@ impl Step {
 
     /// A step that a job has brought along from another queue.
     pub(super) fn from_line(line: StepLine, now_ms: u64) -> Self {
-        let StepLine { name, kind, state, value, left_ms, age_ms, job, unique } = line;
+        let StepLine { name, kind, state, value, left_ms, age_ms, job, unique, large: _ } = line;
         let due_ms = now_ms + left_ms.min(TTL_MS_MAX);
         let since_ms = now_ms.saturating_sub(age_ms);
         // A caller whose call has failed is on its way to a dead-letter queue, or back.
@@ -115,7 +112,7 @@ impl Step {
         let Self { name, kind, state, value, due_ms, since_ms, job, unique, .. } = self.at(now_ms);
         let left_ms = due_ms.saturating_sub(now_ms);
         let age_ms = now_ms.saturating_sub(since_ms);
-        StepLine { name, kind, state, value, left_ms, age_ms, job, unique }
+        StepLine { name, kind, state, value, left_ms, age_ms, job, unique, large: self.details.large }
     }
 
     /// The step as its worker sees it, to which a call has failed as soon as the called job has.
@@ -133,6 +130,7 @@ impl Step {
             handled: self.is_handled(),
             awaited: step.state == StepState::Waiting && self.awaited_by == token,
             abandoned: self.details.is_abandoned,
+            early: false,
             step,
         }
     }
@@ -159,22 +157,52 @@ impl Step {
         OVERHEAD_BYTES + self.name.len() + self.value.len() + call_bytes
     }
 
-    /// The step as it is at this time: a sleep may be over, and a wait may have timed out.
-    pub(super) fn at(&self, now_ms: u64) -> Self {
-        if self.state != StepState::Waiting || self.due_ms > now_ms {
-            return self.clone();
+    /// The length of its whole value.
+    pub(super) fn value_bytes(&self) -> usize {
+        self.details.large.map_or(self.value.len(), |value| value.bytes as usize)
+    }
+
+    /// Its state at this time, and since when it has that: a sleep may be over, and a wait may have timed out.
+    pub(super) fn state_at(&self, now_ms: u64) -> (StepState, u64) {
+        let is_due = self.state == StepState::Waiting && self.due_ms <= now_ms;
+        match self.kind {
+            StepKind::Sleep if is_due => (StepState::Done, self.due_ms),
+            StepKind::Wait if is_due => (StepState::TimedOut, self.due_ms),
+            StepKind::Sleep | StepKind::Wait | StepKind::Run | StepKind::Call => (self.state, self.since_ms),
         }
-        let state = match self.kind {
-            StepKind::Sleep => StepState::Done,
-            StepKind::Wait => StepState::TimedOut,
-            StepKind::Run | StepKind::Call => return self.clone(),
-        };
-        Self { state, since_ms: self.due_ms, ..self.clone() }
+    }
+
+    /// The step as it is at this time.
+    pub(super) fn at(&self, now_ms: u64) -> Self {
+        let (state, since_ms) = self.state_at(now_ms);
+        Self { state, since_ms, ..self.clone() }
+    }
+
+    /// See [`StepEntry::early`].
+    pub(super) fn is_early_signal(&self) -> bool {
+        (self.kind, self.state) == (StepKind::Wait, StepState::Done)
+            && self.details.is_ignored
+            && !self.details.is_abandoned
+    }
+
+    /// Whether it has its result, and nothing waits for it or for its called job.
+    pub(super) fn is_settled(&self) -> bool {
+        let has_result = matches!(self.state, StepState::Done | StepState::TimedOut);
+        has_result && self.awaited_by == 0 && self.details.watched_key.is_empty()
     }
 
     /// Whether it is a call whose job had no result at the last poll. That is final once its caller goes on to a wait.
     pub(super) fn has_failed(&self) -> bool {
         self.state == StepState::Waiting && !self.value.is_empty()
+    }
+
+    /// The state of the job that it has called, as far as the step tells. `Waiting` stands for any unfinished one.
+    pub(super) fn state_of_called_job(&self) -> JobState {
+        match self.state {
+            StepState::Done => JobState::Done,
+            StepState::Waiting if !self.has_failed() => JobState::Waiting,
+            StepState::Waiting | StepState::TimedOut | StepState::Failed => JobState::Dead,
+        }
     }
 
     pub(super) fn finish(&mut self, value: &str, now_ms: u64) {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use trine_primitives::ids::Index;
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::placement::partition;
-use trine_protocol::queue::{StepKind, StepState};
+use trine_protocol::queue::{JobPlace, StepKind, StepState};
 use trine_protocol::words::span;
 
 use super::Steps;
@@ -18,6 +18,9 @@ pub(crate) enum Obstacle {
     Quota,
     /// The worker would take a stored failure for a result.
     OldWorker,
+    DataQuota,
+    /// The worker reads all steps at once, and they do not fit into one answer.
+    NoPages,
 }
 
 impl Obstacle {
@@ -28,6 +31,12 @@ impl Obstacle {
             }
             Self::OldWorker => {
                 "waits for a worker of version 0.4 or later, because an older one would misread its steps"
+            }
+            Self::DataQuota => {
+                "waits to begin its steps, because the data of other jobs fills the limit or quota of job_data_bytes"
+            }
+            Self::NoPages => {
+                "waits for a worker of version 0.6 or later, because an older one cannot read so many steps"
             }
         }
     }
@@ -68,6 +77,16 @@ fn without_numbers(name: &str) -> String {
     name.split_inclusive(is_separator).map(mask).collect()
 }
 
+impl Step {
+    fn describe_called(&self, JobPlace { queue, id }: &JobPlace) -> String {
+        if self.details.call.is_map {
+            format!("the jobs of a map in queue '{queue}'")
+        } else {
+            format!("job {id} of queue '{queue}'")
+        }
+    }
+}
+
 impl Steps {
     /// What a job waits for, if it is snoozed for its steps.
     pub(crate) fn wait_of(&self, store: &Store, id: Index) -> Option<Wait> {
@@ -77,14 +96,14 @@ impl Steps {
         }
         // A sleep beside another wait is usually only its deadline.
         let waiting = self.awaited(store, id).filter(|step| step.state == StepState::Waiting);
-        let unsent = || self.of_job(id).find(|step| !step.unique.is_empty());
+        let unsent = || self.open_steps(id).map(|(_, step)| step).find(|step| !step.unique.is_empty());
         let step = waiting.min_by_key(|step| (step.kind == StepKind::Sleep, step.since_ms)).or_else(unsent)?;
         let by_name =
             |verb: &str| (format!("{verb} '{}'", step.name), format!("{verb} '{}'", without_numbers(&step.name)));
         let (what, cause) = match (step.kind, &step.job) {
             (_, Some(job)) => {
                 let whole = partition(&job.queue).map_or(job.queue.as_str(), |(whole, _)| whole);
-                let what = format!("waits for job {} of queue '{}' in its step '{}'", job.id, job.queue, step.name);
+                let what = format!("waits for {} in its step '{}'", step.describe_called(job), step.name);
                 (what, format!("waits for a job of queue '{whole}'"))
             }
             (StepKind::Wait, None) => by_name("waits for the signal"),
@@ -102,7 +121,7 @@ impl Steps {
         let Step { name, kind, job, due_ms, since_ms, .. } = first;
         let has_timeout = due_ms.wrapping_sub(*since_ms) != TTL_MS_MAX;
         Some(match (kind, job) {
-            (_, Some(job)) => format!("its step '{name}' waits for job {} of queue '{}'", job.id, job.queue),
+            (_, Some(job)) => format!("its step '{name}' waits for {}", first.describe_called(job)),
             (StepKind::Wait, None) if !has_timeout => format!("it waits for the signal '{name}'"),
             (StepKind::Wait, None) => format!("it waits for the signal '{name}', for {} more at most", span(due_in_ms)),
             (_, None) => format!("its step '{name}' sleeps for {} more", span(due_in_ms)),

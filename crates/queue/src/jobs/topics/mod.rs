@@ -33,7 +33,7 @@ use trine_protocol::{Error, ErrorCode, Reason};
 use super::event::{Effect, Effects, JobEvent, JobRef, Part};
 use super::tasks::RETRY_AFTER_MS;
 use crate::request::transfer::{PublishNumber, Work};
-use crate::request::{NewMessage, Routes};
+use crate::request::{NewMessage, Routes, Via};
 use crate::store::Store;
 use crate::store::bitmap::Bitmap;
 use crate::store::queues::Queue;
@@ -221,7 +221,8 @@ impl Topics {
     pub(crate) fn check_publish(&self, store: &Store, topic: &Queue, message: &NewMessage<'_>) -> Result<(), Error> {
         let routing_key = message.routing_key();
         check_routing_key(routing_key)?;
-        let may_be_unrouted = message.route.is_none_or(<[u64]>::is_empty);
+        // Nobody could correct the routing key of a job's end, and it would hold up all later ones.
+        let may_be_unrouted = message.route.is_none_or(<[u64]>::is_empty) && message.via != Via::Ending;
         if may_be_unrouted && store.refuses_unrouted(&topic.name) && self.route_of(message).is_empty() {
             let why = format!(
                 "the routing key '{routing_key}' matches no subscription of topic '{}': correct the key, or subscribe a queue",

@@ -152,9 +152,12 @@ fn joins_and_members_stay_while_other_messages_move() {
     let join = join_of_two(&mut group, Join::default());
     group.nack("q", true);
     group.send("q", "c");
-    assert_eq!((group.job("q", join).state, group.state.due_moves().len()), (JobState::Dead, 0));
+    group.run();
+    assert_eq!((group.job("q", join).state, group.letters(["dead"])), (JobState::Dead, ["j".into()]));
+    group.call(Purge { queue: "dead".into(), state: None }).unwrap();
     assert!(group.explained("q", About::Queue).contains("2 dead messages stay here"));
-    assert_eq!(group.explained("q", About::Message(join)), "it belongs to a join, and stays here");
+    assert!(group.explained("q", About::Message(join)).starts_with("the dead-letter queue has got a copy"));
+    assert_eq!(group.explained("q", About::Message(join + 1)), "it belongs to a join, and stays here");
     group.move_on("q", "dead");
     assert_eq!((group.letters(["q", "dead"]), group.task("q").state), (["jab".into(), "c".into()], MoveState::Failed));
     group.send("q", "d");

@@ -1,10 +1,14 @@
 //! Moves between real queues, which are restored before every request.
 
 mod admission;
+mod children;
 mod edits;
+mod endings;
 mod holds;
+mod job_data;
 mod jobs;
 mod late_subscribers;
+mod maps;
 mod old_rounds;
 mod step_history;
 mod steps;

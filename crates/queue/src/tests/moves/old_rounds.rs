@@ -48,7 +48,7 @@ impl Group {
         let moving = MovingMessage { message, unique, ..MovingMessage::default() };
         let (mut copy, past) = for_target(queue, kind, moving, DATE_MS);
         copy.options.get_or_insert_default().dedup_id = format!("{prefix}{hash:x}");
-        copy.headers.extend(self.state.engine.jobs.steps.show(store, id, self.now_ms).as_ref().map(steps_header));
+        copy.headers.extend(self.state.engine.jobs.steps.show(store, id, self.now_ms, 0).as_ref().map(steps_header));
         copy.headers.extend(past);
         copy
     }

@@ -155,8 +155,16 @@ fn a_job_that_is_done_is_not_sent_again_even_without_a_result() {
 #[test]
 fn a_result_that_is_too_large_is_no_failure_of_the_call() {
     let [mut group, _] = callers();
-    group.finish_ship(&"1".repeat(STEPS_BYTES_MAX));
-    let (receipt, entry) = group.resume();
+    let largest = "1".repeat(VALUE_BYTES_MAX);
+    // Steps fill the caller while its call is under way.
+    group.call(RunJob { queue: "q".into(), job: WhichJob::Unique("k".into()) }).unwrap();
+    let receipt = group.take("q");
+    for number in 1..STEPS_BYTES_MAX / VALUE_BYTES_MAX {
+        group.execute(TakeStep::new("q", receipt, number.to_string(), run(&largest)).into()).unwrap();
+    }
+    group.finish_ship(&largest);
+    let Ok(Response::ResumeSteps(mut page)) = group.call(ResumeSteps::new("q", receipt)) else { panic!() };
+    let entry = page.history.steps.remove(0);
     assert_eq!((entry.step.state, entry.awaited), (StepState::Waiting, false));
     assert_eq!(group.try_step(receipt, "ship", StepAction::Calling), Err(ErrorCode::TooLarge));
 }
@@ -255,8 +263,9 @@ fn the_quota_stops_only_new_jobs_and_says_so() {
     let new = group.take("q");
     let shares = vec![(Table::StepBytes as u8, 2_000)];
     group.payer = Some(Payer::from(Terms { identity: Identity::named("shop"), shares, ..Terms::default() }));
-    for name in ["a", "b", "c"] {
-        group.step(begun, name, run(&"1".repeat(1_500)));
+    // These values are small enough to stay in memory.
+    for name in 0..12 {
+        group.step(begun, &name.to_string(), run(&"1".repeat(250)));
     }
     assert_ne!(group.update(new, StepChange::Resume).wait_ms, 0);
     group.suspend(new);

@@ -182,11 +182,14 @@ fn steps_move_to_the_dead_letter_queue_and_back() {
 #[test]
 fn a_job_has_bounded_steps() {
     let (mut group, receipt) = running();
-    let large = Signal::new("q", receipt.id.into(), "go", "1".repeat(SIGNALS_BYTES_MAX + 1));
-    assert_eq!(group.call(large).unwrap_err().code, ErrorCode::TooLarge);
-    let half = "1".repeat(STEPS_BYTES_MAX / 2);
-    group.step(receipt, "a", run(&half));
-    assert_eq!(group.try_step(receipt, "b", run(&half)), Err(ErrorCode::TooLarge));
+    let largest = "1".repeat(VALUE_BYTES_MAX);
+    assert_eq!(group.try_step(receipt, "a", run(&format!("{largest}1"))), Err(ErrorCode::TooLarge));
+    let signal = |number: usize| Signal::new("q", receipt.id.into(), number.to_string(), &largest).into();
+    let signals = (0..).take_while(|number| group.execute(signal(*number)).is_ok()).count();
+    assert_eq!(signals, SIGNALS_BYTES_MAX / VALUE_BYTES_MAX);
+    let step = |number: usize| TakeStep::new("q", receipt, number.to_string(), run(&largest)).into();
+    let steps = (0..).take_while(|number| group.execute(step(*number)).is_ok()).count();
+    assert_eq!(signals + steps, STEPS_BYTES_MAX / VALUE_BYTES_MAX - 1);
     let (mut group, receipt) = running();
     let mut store = |number: usize| group.execute(TakeStep::new("q", receipt, number.to_string(), run("1")).into());
     assert!((0..STEPS_MAX).all(|number| store(number).is_ok()));

@@ -240,7 +240,10 @@ impl Model {
     pub(super) fn shown(&mut self, here: &BTreeMap<usize, (u64, MessageState)>, away: &BTreeSet<usize>) -> Kept {
         // Members come after their join, which follows them.
         for number in (0..self.jobs.len()).rev() {
-            match (here.get(&number), away.contains(&number)) {
+            // The other queue has only copies of joins.
+            let is_away = away.contains(&number) && self.jobs[number].parts.join.is_none();
+            match (here.get(&number), is_away) {
+                (None, false) if self.is_orphan(number, here) => self.jobs[number].end = Some(JobState::Cancelled),
                 (None, false) if self.jobs[number].end.is_none() => self.vanished(number)?,
                 (None, false) => {}
                 _ if self.jobs[number].end.is_some() => return Err("a job that has ended is gone"),
@@ -260,6 +263,14 @@ impl Model {
         }
         self.stop_counting();
         Ok(())
+    }
+
+    /// "If a job leaves its queue without being done, the cluster cancels its children."
+    fn is_orphan(&self, number: usize, here: &BTreeMap<usize, (u64, MessageState)>) -> bool {
+        let member = &self.jobs[number];
+        let join = self.jobs.iter().position(|job| job.parts.join.is_some() && member.join() == Some(job.id));
+        let has_left_undone = |join: usize| !here.contains_key(&join) && self.jobs[join].end != Some(JobState::Done);
+        member.end.is_none() && join.is_some_and(has_left_undone)
     }
 
     fn expires(&self, job: &Job, how: Expired) -> bool {

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::Payer;
+use trine_primitives::record::job_value_id;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, Header, JobPlace, MessageContent};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, Reason};
 
-use crate::request::transfer::{BatchId, JobRecord, Move, MoveKind, Outgoing, Query, Standing, Step, Verdict};
+use crate::request::transfer::{BatchId, JobRecord, Move, MoveKind, Outgoing, Piece, Query, Standing, Step, Verdict};
 use crate::request::{CopyKind, past};
 use crate::transfers::link::{Contents, Link};
 
@@ -32,10 +34,16 @@ pub(super) async fn send(
     let target = link.to(to);
     let arrive = |jobs| Step::Arrive { from: link.group, id, of: of.clone(), jobs, standings: standings.clone() };
     let messages = (!messages.is_empty()).then(|| EnqueueBatch::new(to, messages));
-    let verdict: Verdict = match target.deliver(arrive(jobs), messages, Payer::default(), is_admitted).await {
+    let deliver = async {
+        if jobs.iter().any(|job| job.pieces.is_some()) {
+            send_pieces(link, &target, id).await?;
+        }
+        target.deliver(arrive(jobs), messages, Payer::default(), is_admitted).await
+    };
+    let verdict: Verdict = match deliver.await {
         // A group that is short of disk space lets no messages into its log. The batch still needs a verdict, so that
         // its jobs can go back, and gets one without them.
-        Err(error) if error.code == ErrorCode::QueueFull => {
+        Err(error) if error.code == ErrorCode::QueueFull || error.reason() == Some(Reason::ShortOfSpace) => {
             Verdict { error: Some(error), ..target.apply(arrive(Vec::new())).await? }
         }
         result => result?,
@@ -43,6 +51,23 @@ pub(super) async fn send(
     let other_group = Some(target.group).filter(|group| *group != link.group);
     link.tell(Step::Settle { id, verdict: verdict.clone(), other_group }).await?;
     Ok(verdict)
+}
+
+/// Sends the data of a batch's jobs ahead of them.
+async fn send_pieces(source: &Link<'_>, target: &Link<'_>, id: BatchId) -> Result<(), Error> {
+    let mut from = (0, 0);
+    loop {
+        let (pieces, mut contents): (Vec<Piece>, _) = source.read_with_contents(Query::Pieces { id, from }).await?;
+        let Some(last) = pieces.last() else { return Ok(()) };
+        from = (last.job, last.position + 1);
+        // A value is missing if the batch has ended meanwhile. The target takes no job that lacks a piece.
+        let with_bytes = |piece: Piece| match piece.value {
+            Some(value) => Some((piece, contents.remove(&job_value_id(value.number))?.body)),
+            None => Some((piece, Bytes::new())),
+        };
+        let pieces = pieces.into_iter().filter_map(with_bytes).collect();
+        target.tell(Step::Stage { from: source.group, id, pieces }).await?;
+    }
 }
 
 /// Asks about the unique jobs that return to their queue, under the name `to`. Only the partition that each has left
@@ -84,8 +109,18 @@ fn pack(
 ) -> (Vec<JobRecord>, Vec<BatchMessage>) {
     let kind = if of.kind == MoveKind::DeadLetters { CopyKind::DeadLetter } else { CopyKind::Task };
     let pack_one = |outgoing: Outgoing| {
-        let Outgoing { mut moving, ttl_ms, at_ms, delay_ms, payer, step_details, is_given_up, is_result_unstored } =
-            outgoing;
+        let Outgoing {
+            mut moving,
+            ttl_ms,
+            at_ms,
+            delay_ms,
+            payer,
+            step_details,
+            is_given_up,
+            is_result_unstored,
+            pieces,
+            is_copy,
+        } = outgoing;
         let MessageContent { id, body, headers } = contents.remove(&moving.message.id)?;
         let record = JobRecord {
             id,
@@ -95,6 +130,8 @@ fn pack(
             step_details,
             is_given_up,
             is_result_unstored,
+            pieces,
+            is_copy,
         };
         moving.message.body = body;
         moving.message.attributes.headers = headers;

@@ -74,7 +74,7 @@ impl Group {
         let code = match effect.grows {
             None => return Ok(()),
             Some(Growth::Message) => ErrorCode::QueueFull,
-            Some(Growth::Other) => ErrorCode::Overloaded,
+            Some(Growth::Other | Growth::JobData) => ErrorCode::Overloaded,
         };
         // A node that has shed the group only forwards the request, unless its own cache takes it.
         if request.answered_by() != AnsweredBy::Cache && !self.shortages.keys().any(|node| self.is_held_by(*node)) {
@@ -83,10 +83,10 @@ impl Group {
         if request.frees_room() && !self.shortages_of_group().any(|(_, shortage)| shortage.is_dire()) {
             return Ok(());
         }
-        // Such a job frees nothing by itself, so it must leave room for the requests that do.
-        if matches!(request, Request::SendJob(send) if send.uses_reserve)
-            && self.shortages_of_group().all(|(_, shortage)| shortage.free >= shortage.reserve / 2)
-        {
+        // A job needs these to finish. They free nothing by themselves, so they must leave room for the requests that do.
+        let uses_reserve =
+            effect.grows == Some(Growth::JobData) || matches!(request, Request::SendJob(send) if send.uses_reserve);
+        if uses_reserve && self.shortages_of_group().all(|(_, shortage)| shortage.free >= shortage.reserve / 2) {
             return Ok(());
         }
         let Some(why) = self.why_full() else { return Ok(()) };

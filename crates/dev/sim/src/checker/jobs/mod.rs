@@ -12,12 +12,14 @@
 //! - In a world without faults, a client that waits for a message or for the end of a job is served in time.
 //!
 //! `moves` judges receives, conditions and moves between queues by the same witness, `progress` that each job gets its
-//! turn, `transfers` that each job is in exactly one place, and `workflows` the steps of jobs.
+//! turn, `transfers` that each job is in exactly one place, `workflows` the steps of jobs, and `job_data` their events
+//! and other values.
 //!
 //! # Caveats
 //! - The model has no budget. If an entry comes near its budget, the model gives that group up.
 //! - The model leaves out the [wild](crate::workload::jobs) queues. The checks of the witness cover them.
 
+mod job_data;
 mod ledger;
 mod limits;
 mod moves;
@@ -46,6 +48,7 @@ use crate::swarm::Swarm;
 use crate::workload::jobs::{self, is_judged};
 use crate::workload::moves::QUEUES;
 use crate::workload::progress::homes;
+pub(crate) use job_data::JobDataChecker;
 use ledger::Ledger;
 use moves::MovesChecker;
 pub(crate) use progress::ProgressChecker;
@@ -64,6 +67,7 @@ pub(crate) struct JobsChecker {
     pub(crate) progress: Option<ProgressChecker>,
     pub(crate) transfers: Option<TransfersChecker>,
     pub(crate) workflows: Option<WorkflowsChecker>,
+    pub(crate) job_data: Option<JobDataChecker>,
 }
 
 /// How often each rule was put to the test.
@@ -164,7 +168,9 @@ impl JobsChecker {
         let groups =
             jobs::groups(swarm).chain(of_moves).chain(of_transfers).chain(homes.values().copied()).map(group).collect();
         let workflows = swarm.workflows.then(WorkflowsChecker::default);
-        Self { groups, moves, transfers, workflows, progress: swarm.progress.then(|| ProgressChecker::new(homes)) }
+        let job_data = (swarm.transfers || swarm.workflows).then(JobDataChecker::default);
+        let progress = swarm.progress.then(|| ProgressChecker::new(homes));
+        Self { groups, moves, progress, transfers, workflows, job_data }
     }
 
     /// The committed state of each group that has a witness.
@@ -187,16 +193,23 @@ impl JobsChecker {
         self.groups.values().any(|group| group.is_restored_with_streams && !group.witness.queues().uses_streams())
     }
 
+    /// Whether the groups have the feature level for the events, the progress and the pages of steps.
+    pub(crate) fn keeps_job_data(&self) -> bool {
+        self.job_data.as_ref().is_some_and(JobDataChecker::has_level)
+    }
+
     pub(crate) fn has_due_work(&self) -> bool {
         self.states().any(|(_, state)| !state.due_moves().is_empty() || !state.due_work().is_empty())
     }
 
     /// Checks that every transfer has arrived, unless some work is due. The audit goes on until none is.
     pub(crate) fn check_arrived(&self) -> Check {
-        let Some(transfers) = &self.transfers else { return Ok(()) };
         if self.has_due_work() || self.awaits_level() {
             return Ok(());
         }
+        let has_ended = |model: &&WorkflowsChecker| model.orders().next().is_none();
+        self.workflows.as_ref().filter(has_ended).map_or(Ok(()), WorkflowsChecker::check_nothing_is_left)?;
+        let Some(transfers) = &self.transfers else { return Ok(()) };
         self.states().try_for_each(|(group, state)| transfers.check_arrived(group, state))
     }
 
@@ -205,6 +218,7 @@ impl JobsChecker {
         let all = self.moves.iter().map(|it| &it.reached).chain(self.progress.iter().map(|it| &it.reached));
         let all = all.chain(self.transfers.iter().map(|it| &it.reached));
         let all = all.chain(self.workflows.iter().map(|it| &it.reached));
+        let all = all.chain(self.job_data.iter().map(|it| &it.reached));
         all.flat_map(|reached| reached.0.clone()).collect()
     }
 
@@ -228,7 +242,7 @@ impl JobsChecker {
                 now_us,
                 id,
                 &entry,
-                (&mut self.moves, &mut self.progress, &mut self.transfers, &mut self.workflows),
+                (&mut self.moves, &mut self.progress, &mut self.transfers, &mut self.workflows, &mut self.job_data),
             )?;
             group.witness.compare(consensus)?;
         }
@@ -251,7 +265,7 @@ impl JobsChecker {
                 now_us,
                 id,
                 entry,
-                (&mut self.moves, &mut self.progress, &mut self.transfers, &mut self.workflows),
+                (&mut self.moves, &mut self.progress, &mut self.transfers, &mut self.workflows, &mut self.job_data),
             )
         })
     }
@@ -262,6 +276,15 @@ impl JobsChecker {
         group.written.clear();
         group.is_restored_with_streams = group.witness.queues().uses_streams();
         group.witness.restore(backup)
+    }
+
+    /// Compares the data of jobs in an answer with the log, unless the witness has yet to see its entries.
+    pub(super) fn check_job_data(&mut self, operation: &Operation, response: &Response) -> Check {
+        if self.is_behind(operation.group) {
+            return Ok(());
+        }
+        self.workflows.as_ref().map_or(Ok(()), |it| it.check_answer(operation, response))?;
+        self.job_data.as_mut().map_or(Ok(()), |it| it.answered(operation, response))
     }
 
     /// A client has the verdict of an operation on this queue.
@@ -283,17 +306,19 @@ type Models<'a> = (
     &'a mut Option<ProgressChecker>,
     &'a mut Option<TransfersChecker>,
     &'a mut Option<WorkflowsChecker>,
+    &'a mut Option<JobDataChecker>,
 );
 
 impl Group {
     fn apply(&mut self, now_us: u64, id: GroupId, entry: &Entry, models: Models<'_>) -> Check {
-        let (moves, progress, transfers, workflows) = models;
+        let (moves, progress, transfers, workflows, job_data) = models;
         let at = |what| format!("{id}, entry {} at {} ms: {what}", entry.index, entry.log_ms);
         let applied = self.witness.apply(entry).map_err(at)?;
         self.ledger.take_if(|_| applied.is_near_budget());
         self.ledger.as_mut().map_or(Ok(()), |ledger| ledger.apply(now_us, entry, &applied)).map_err(at)?;
         let woken = self.witness.check(&applied).map_err(at)?;
         workflows.as_mut().map_or(Ok(()), |it| it.apply(id, entry, &applied, &self.witness)).map_err(at)?;
+        job_data.as_mut().map_or(Ok(()), |it| it.apply(now_us, id, &applied, self.witness.queues())).map_err(at)?;
         transfers.as_mut().map_or(Ok(()), |it| it.apply(id, entry, &applied, self.witness.queues())).map_err(at)?;
         progress
             .as_mut()

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   fenced sends --> orders --calls--> near, far        each keeps its dead jobs, or sends them
-//!        signals -->                                    to a dead-letter queue in either group
+//!        signals -->       --maps--> items              to a dead-letter queue in either group
 //! ```
 //!
 //! `worker` takes the steps, and [`runners`](super::runners) poll the calls and do the moves. Operators retry, move,
@@ -10,32 +10,44 @@
 //! waking any by force.
 //!
 //! # Caveats
-//! - It begins once both groups have feature level 5, and has no workers of an older version.
+//! - It begins once both groups have feature level 5. From level 7, most workers use the commands of that level.
 
+mod branch;
+mod reading;
 mod worker;
+
+use std::collections::BTreeMap;
 
 use trine_primitives::ids::GroupId;
 use trine_primitives::random::Random;
 use trine_protocol::lock::Fence;
 use trine_protocol::queue::{
-    Amend, BackOff, CancelJob, ChangeMessages, Dequeue, Enqueue, JobState, MessageState, Purge, Redrive, RedriveNoted,
-    RetryPace, RunJob, Setting, ShowQueue, Signal, StartMove, StartMoveBySource, Submit, SubmitFenced, Unique,
-    WhichJob,
+    Amend, BackOff, CancelJob, ChangeMessages, Delivery, Dequeue, Enqueue, JobState, MessageState, Purge, Redrive,
+    RedriveNoted, RetryPace, RunJob, Setting, ShowChildren, ShowQueue, Signal, StartMove, StartMoveBySource, Submit,
+    SubmitFenced, Unique, WhichJob,
 };
 use trine_protocol::{Request, Response};
 use trine_queue::{Instants, State};
 
-use super::{Drawn, transfers};
+use super::{Drawn, job_data, transfers};
 use crate::checker::jobs::{JobsChecker, WorkflowsChecker, usable};
 use crate::checker::{Operation, Verdict};
+use reading::Reading;
 use worker::{REASON, Run};
 
 pub(crate) const ORDERS: &str = "flow-orders";
 /// The queues of called jobs. The step that calls one has its name.
 pub(crate) const CALLED: [&str; 2] = ["flow-near", "flow-far"];
 const DEAD_LETTER_QUEUES: [&str; 2] = ["flow-dead-near", "flow-dead-far"];
-const SERVED: [&str; 3] = [ORDERS, CALLED[0], CALLED[1]];
-pub(crate) const QUEUES: [&str; 5] = [DEAD_LETTER_QUEUES[0], DEAD_LETTER_QUEUES[1], CALLED[0], CALLED[1], ORDERS];
+/// The queue of the items of maps, and the name of that step.
+pub(crate) const ITEMS: &str = "map-far";
+/// With more, the outcomes would not stay in memory, where the checker reads them.
+pub(crate) const MAP_ITEMS: u32 = 2;
+/// Gets the ends of orders, from feature level 7.
+pub(crate) const ENDS: &str = "flow-ends-far";
+const SERVED: [&str; 4] = [ORDERS, CALLED[0], CALLED[1], ITEMS];
+pub(crate) const QUEUES: [&str; 6] =
+    [DEAD_LETTER_QUEUES[0], DEAD_LETTER_QUEUES[1], CALLED[0], CALLED[1], ITEMS, ORDERS];
 /// The resource whose fence guards the sends of orders.
 pub(crate) const OUTBOX: &str = "flow-outbox";
 pub(super) const FENCE_TOKEN_MAX: u64 = 3;
@@ -53,6 +65,11 @@ pub(crate) fn group_of(queue: &str) -> u32 {
     queue.ends_with("far").into()
 }
 
+/// Whether the jobs of an order go on when it is cancelled. That is so for a fifth of those from feature level 7.
+pub(crate) fn is_detached(order: &str) -> bool {
+    order.split(' ').next().is_some_and(|name| name.ends_with('d'))
+}
+
 /// Whether a request is for one of these queues.
 pub(crate) fn is_named(request: &Request) -> bool {
     queue_of(request).is_some_and(|queue| QUEUES.contains(&queue))
@@ -64,6 +81,12 @@ fn queue_of(request: &Request) -> Option<&str> {
         Request::SubmitFenced(it) => &it.job.enqueue.queue,
         Request::TakeStep(it) => &it.queue,
         Request::UpdateSteps(it) => &it.queue,
+        Request::ResumeSteps(it) => &it.queue,
+        Request::BeginCall(it) => &it.queue,
+        Request::OpenMap(it) => &it.queue,
+        Request::FinishItems(it) => &it.queue,
+        Request::ShowChildren(it) => &it.queue,
+        Request::EnqueueBatch(it) => &it.queue,
         Request::RedriveNoted(it) => &it.redrive.queue,
         other => transfers::name_in(other)?,
     })
@@ -83,11 +106,21 @@ pub(crate) struct Shop {
     /// How many of [`QUEUES`] are known to be declared.
     declared: usize,
     runs: Vec<Run>,
-    /// Makes the bodies of orders and the values of signals unique.
+    /// The steps that the workers have kept, by the id of the order.
+    readings: BTreeMap<u64, Reading>,
+    /// Makes the bodies of orders unique.
     values: u64,
+    /// See [`JobsChecker::keeps_job_data`].
+    has_level_7: bool,
+    /// See [`Swarm::large_values`](crate::Swarm::large_values).
+    has_large_values: bool,
 }
 
 impl Shop {
+    pub(super) fn new(has_large_values: bool) -> Self {
+        Self { has_large_values, ..Self::default() }
+    }
+
     /// Draws a client's next request. None while the cluster lacks the feature level.
     pub(super) fn next(
         &mut self,
@@ -97,6 +130,7 @@ impl Shop {
         seen: &JobsChecker,
     ) -> Option<Drawn> {
         let model = seen.workflows.as_ref()?;
+        self.has_level_7 = seen.keeps_job_data();
         if let Some(request) = self.declare(random, seen) {
             return Some(routed(request));
         }
@@ -115,6 +149,7 @@ impl Shop {
         let request = match random.below(100) {
             0..15 if has_room => self.send_order(random),
             0..50 => receive(random, seen, visibility_ms)?,
+            50..52 if self.has_level_7 => Amend::new(ORDERS, vec![Setting::EventsTo(ENDS.into())]).into(),
             50..60 => self.signal(random, model)?,
             _ => operate(random, seen, model)?,
         };
@@ -144,9 +179,21 @@ impl Shop {
         if let (Request::Dequeue(dequeue), Verdict::Answered(Response::Dequeue(got))) = (&operation.request, verdict)
             && is_named(&operation.request)
         {
-            self.runs.extend(got.deliveries.iter().map(|delivery| Run::new(&dequeue.queue, delivery)));
+            for delivery in &got.deliveries {
+                self.runs.push(Run::new(&dequeue.queue, delivery, self.reading_for(delivery), self.has_large_values));
+            }
         }
-        self.runs.retain_mut(|run| !run.has_sent(operation) || run.goes_on_after(verdict));
+        self.runs.retain_mut(|run| !run.has_sent(operation) || run.goes_on_after(verdict, &mut self.readings));
+    }
+
+    /// How a delivery reads its steps. None for a worker of an older version, which could not read large ones.
+    fn reading_for(&self, delivery: &Delivery) -> Option<Reading> {
+        match delivery.token % 8 {
+            _ if !self.has_level_7 => None,
+            0 if !self.has_large_values && !String::from_utf8_lossy(&delivery.body).contains(ITEMS) => None,
+            0..3 => Some(Reading::default()),
+            _ => Some(self.readings.get(&delivery.id).map(Reading::again).unwrap_or_default()),
+        }
     }
 
     fn declare(&mut self, random: &mut Random, seen: &JobsChecker) -> Option<Request> {
@@ -169,7 +216,8 @@ impl Shop {
 
     /// The body of an order is its unique key, and says which steps it has.
     fn send_order(&self, random: &mut Random) -> Request {
-        let key = format!("order{} {}", self.values, worker::draw_steps(random));
+        let detached = if self.has_level_7 && self.values.is_multiple_of(5) { "d" } else { "" };
+        let key = format!("order{}{detached} {}", self.values, worker::draw_steps(random, self.has_level_7));
         let enqueue = Enqueue { queue: ORDERS.into(), body: key.clone().into(), ..Enqueue::default() };
         let job = Submit { unique: Some(Unique { key, ..Unique::default() }), ..Submit::new(enqueue) };
         let token = if random.chance(700) { FENCE_TOKEN_MAX } else { random.between(1, FENCE_TOKEN_MAX) };
@@ -179,7 +227,8 @@ impl Shop {
     fn signal(&self, random: &mut Random, model: &WorkflowsChecker) -> Option<Request> {
         let (id, order) = pick(random, model.orders())?;
         let job = if random.chance(500) { WhichJob::Id(id) } else { WhichJob::Unique(order.body.clone()) };
-        Some(Signal::new(order.queue, job, *random.pick(&[PAID, APPROVED]), self.values.to_string()).into())
+        let value = job_data::step_value(random, self.has_large_values && self.has_level_7);
+        Some(Signal::new(order.queue, job, *random.pick(&[PAID, APPROVED]), value).into())
     }
 }
 
@@ -206,6 +255,12 @@ fn operate(random: &mut Random, seen: &JobsChecker, model: &WorkflowsChecker) ->
     let all_jobs = || Vec::from_iter(usable(state_of(seen, job.queue), job.queue).into_values());
     Some(match random.below(200) {
         0..4 => CancelJob { queue, job: id.into() }.into(),
+        70..76 if job.is_order() => CancelJob { queue, job: id.into() }.into(),
+        76..80 if seen.keeps_job_data() => {
+            let mut show = ShowChildren::new(queue, vec![id]);
+            (show.lists, show.counts) = (true, true);
+            show.into()
+        }
         4..7 => RunJob { queue, job: id.into() }.into(),
         7..8 => Purge { queue, state: (!is_dead_letter).then_some(MessageState::Dead) }.into(),
         8..10 => {
@@ -222,7 +277,7 @@ fn operate(random: &mut Random, seen: &JobsChecker, model: &WorkflowsChecker) ->
         10..18 => redrive.into(),
         18..24 => RedriveNoted { redrive, note: REASON.into() }.into(),
         24..32 => ChangeMessages::new(queue, all_jobs(), Some(RetryPace::default())).into(),
-        32..38 if !job.is_order() => {
+        32..38 if !job.is_order() && job.queue != ITEMS => {
             let to = CALLED[usize::from(job.queue == CALLED[0])];
             StartMove { queue, to: to.into(), per_second: 0 }.into()
         }

@@ -4,61 +4,37 @@ use std::collections::BTreeMap;
 
 use trine_primitives::random::Random;
 use trine_protocol::queue::{
-    Ack, AckWhich, Delivery, Enqueue, EnqueueOptions, JobPlace, Nack, Receipt, Snooze, StepAction, StepChange,
-    StepEntry, StepFailure, StepKind, StepName, StepState, Submit, TakeStep, Unique, UpdateSteps,
+    Ack, AckWhich, BeginCall, CallBegun, CallJob, Delivery, Enqueue, EnqueueBatch, EnqueueOptions, FinishItems,
+    JobPlace, JobValue, MapJobs, MapOpened, Member, Nack, OpenMap, ReadJobValue, Receipt, Snooze, StepAction,
+    StepChange, StepEntry, StepFailure, StepKind, StepName, StepState, Submit, TakeStep, Unique, UpdateSteps,
 };
 use trine_protocol::{Request, Response};
 
-use super::{APPROVED, CALLED, ORDERS, PAID, pick};
+use super::branch::Branch;
+use super::reading::Reading;
+use super::{APPROVED, CALLED, ITEMS, MAP_ITEMS, ORDERS, PAID, group_of, is_detached, pick};
 use crate::checker::{Operation, Verdict};
 use crate::workload::FAR_MS;
+use crate::workload::job_data::{self, Writer};
 
 /// Why every job fails.
 pub(super) const REASON: &str = "refused";
-const STEPS: [(&str, StepKind); 6] = [
+const FUNCTION: &str = "ship";
+const STEPS: [(&str, StepKind); 7] = [
+    (ITEMS, StepKind::Call),
     (CALLED[0], StepKind::Call),
     (CALLED[1], StepKind::Call),
-    ("ship", StepKind::Run),
+    (FUNCTION, StepKind::Run),
     ("nap", StepKind::Sleep),
     (PAID, StepKind::Wait),
     (APPROVED, StepKind::Wait),
 ];
 
 /// The names of the steps of a new order.
-pub(super) fn draw_steps(random: &mut Random) -> String {
+pub(super) fn draw_steps(random: &mut Random, may_map: bool) -> String {
     let per_mille = |kind| if matches!(kind, StepKind::Call | StepKind::Run) { 700 } else { 300 };
-    let steps = STEPS.into_iter().filter(|(_, kind)| random.chance(per_mille(*kind)));
+    let steps = STEPS.into_iter().filter(|(name, kind)| (may_map || *name != ITEMS) && random.chance(per_mille(*kind)));
     Vec::from_iter(steps.map(|(name, _)| name)).join(" ")
-}
-
-/// How far a branch is in this delivery.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Branch {
-    New,
-    /// An earlier delivery has begun its step, and this one has to take it again.
-    Begun,
-    /// A call has to send its job with this unique key.
-    Unsent(String),
-    /// A call has to name this job.
-    Sent(JobPlace),
-    Failed,
-    Compensated,
-    Retries,
-    Waits,
-    Ended,
-}
-
-impl Branch {
-    fn of(entry: &StepEntry) -> Self {
-        match entry.step.state {
-            _ if entry.handled => Self::Compensated,
-            _ if entry.abandoned => Self::Ended,
-            StepState::Done | StepState::TimedOut => Self::Ended,
-            StepState::Failed => Self::Failed,
-            StepState::Waiting if entry.awaited => Self::Waits,
-            StepState::Waiting => Self::Begun,
-        }
-    }
 }
 
 #[derive(Debug)]
@@ -68,6 +44,10 @@ pub(super) struct Run {
     body: String,
     /// By the name of their step. None until the history is read.
     branches: Option<BTreeMap<String, Branch>>,
+    /// None for a worker that uses no command of feature level 7.
+    reading: Option<Reading>,
+    writer: Writer,
+    has_large_values: bool,
     /// The client that has sent its request and when, and that request.
     pub(super) sent: Option<((usize, u64), Request)>,
     /// It stalls until then.
@@ -75,18 +55,32 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(queue: &str, delivery: &Delivery) -> Self {
-        let body = String::from_utf8_lossy(&delivery.body).into_owned();
-        Self { queue: queue.to_owned(), receipt: delivery.receipt(), body, branches: None, sent: None, resumes_us: 0 }
+    pub(super) fn new(queue: &str, delivery: &Delivery, reading: Option<Reading>, has_large_values: bool) -> Self {
+        Self {
+            queue: queue.to_owned(),
+            receipt: delivery.receipt(),
+            body: String::from_utf8_lossy(&delivery.body).into_owned(),
+            branches: None,
+            has_large_values: has_large_values && reading.is_some(),
+            reading,
+            writer: Writer::default(),
+            sent: None,
+            resumes_us: 0,
+        }
     }
 
     /// Its next request. In the audit nothing fails, and an order only finishes the steps that it has begun.
     pub(super) fn send(&mut self, random: &mut Random, by: (usize, u64), is_audit: bool) -> Request {
+        let writes = self.reading.is_some() && !is_audit && (!self.writer.is_flushed() || random.chance(200));
         let request = match random.below(100) {
+            _ if writes => self.writer.next(random, &self.queue, self.receipt, self.emitting_step()),
             _ if self.queue == ORDERS => self.continue_order(random, is_audit),
             0..55 if !is_audit => self.nack(random.chance(700)),
             55..60 => self.ack(),
-            _ => self.update(StepChange::Finish(self.receipt.token.to_string())),
+            _ if self.queue == ITEMS => {
+                FinishItems::new(ITEMS, [(self.receipt, random.below(1_000).to_string())]).into()
+            }
+            _ => self.update(StepChange::Finish(job_data::step_value(random, self.has_large_values))),
         };
         self.sent = Some((by, request.clone()));
         request
@@ -97,8 +91,20 @@ impl Run {
         self.sent.as_ref().is_some_and(|sent| sent.0 == by && sent.1 == operation.request)
     }
 
+    /// The part of the job that its next events belong to.
+    fn emitting_step(&self) -> &'static str {
+        match self.branches.as_ref().map(|branches| branches.get(FUNCTION)) {
+            None => "",
+            Some(Some(Branch::New | Branch::Begun)) => FUNCTION,
+            Some(_) => "after ship",
+        }
+    }
+
     fn continue_order(&self, random: &mut Random, is_audit: bool) -> Request {
-        let Some(branches) = &self.branches else { return self.update(StepChange::Resume) };
+        let Some(branches) = &self.branches else {
+            let in_pages = self.reading.as_ref().map(|reading| reading.request(self.receipt).into());
+            return in_pages.unwrap_or_else(|| self.update(StepChange::Resume));
+        };
         if !is_audit && random.chance(60) {
             return self.nack(random.chance(700));
         }
@@ -132,23 +138,48 @@ impl Run {
             (Branch::New, _) if is_audit => return None,
             (Branch::Failed, _) if strikes(250) => return Some(self.nack(true)),
             (Branch::Failed, _) => return Some(self.update(StepChange::Handle(step))),
-            (Branch::Unsent(key), _) => return Some(self.called_job(&step.name, key).into()),
-            (Branch::Sent(job), _) => StepAction::Call(job.clone()),
+            (Branch::Unsent { key, .. }, _) if step.name == ITEMS => {
+                let mut open = OpenMap::new(ITEMS, key, MAP_ITEMS);
+                (open.at_once, open.is_detached) = (random.below(2) as u32, is_detached(&self.body));
+                return Some(open.into());
+            }
+            (Branch::Opened { id, next: MAP_ITEMS.. }, _) => {
+                StepAction::Call(JobPlace { queue: ITEMS.into(), id: *id })
+            }
+            (Branch::Opened { id, next }, _) => {
+                return Some(
+                    self.items(*id, *next..=random.between((*next).into(), (MAP_ITEMS - 1).into()) as u32).into(),
+                );
+            }
+            (Branch::Unsent { key, .. }, _) => return Some(self.called_job_with_key(&step.name, key).into()),
+            (Branch::Unnoted { job, .. }, _) => StepAction::Sent(job.clone()),
+            (Branch::Noted { wait_ms, .. }, _) if !is_audit => {
+                let mut read = ReadJobValue::new(&self.queue, self.receipt.id, JobValue::Step(step));
+                read.wait_ms = *wait_ms;
+                return Some(read.into());
+            }
+            (Branch::Noted { job, .. } | Branch::Sent(job), _) => StepAction::Call(job.clone()),
+            (_, StepKind::Call) if step.name == ITEMS => {
+                return Some(
+                    BeginCall::of_map(&MapJobs::new(&self.queue, self.receipt, ITEMS, ITEMS, MAP_ITEMS)).into(),
+                );
+            }
+            (_, StepKind::Call) if self.reading.is_some() => return Some(self.begin_call(random, &step.name).into()),
             (_, StepKind::Call) => StepAction::Calling,
             (_, StepKind::Run) if strikes(650) => {
                 let mut failure = StepFailure::new(step.name, self.receipt.token.to_string());
                 failure.attempts_max = random.below(3) as u32;
                 return Some(self.update(StepChange::Fail(failure)));
             }
-            (_, StepKind::Run) => StepAction::Run(self.receipt.token.to_string()),
+            (_, StepKind::Run) => StepAction::Run(job_data::step_value(random, self.has_large_values)),
             (_, StepKind::Sleep) => StepAction::Sleep(random.below(800)),
             (_, StepKind::Wait) => StepAction::Wait(if step.name == PAID { FAR_MS } else { random.below(1_500) }),
         };
         Some(TakeStep::new(&self.queue, self.receipt, step.name, action).into())
     }
 
-    /// Takes the verdict of its request. Returns false if the delivery is over.
-    pub(super) fn goes_on_after(&mut self, verdict: &Verdict) -> bool {
+    /// Takes the verdict of its request. Returns false if the delivery is over. `readings` gets the steps that it reads.
+    pub(super) fn goes_on_after(&mut self, verdict: &Verdict, readings: &mut BTreeMap<u64, Reading>) -> bool {
         let (_, request) = self.sent.take().expect("it has sent a request");
         // Any other request is repeated. After this one the branch would go on waiting, for a step that may no longer wake it.
         let stops_waiting = matches!(
@@ -156,16 +187,38 @@ impl Run {
             Request::UpdateSteps(UpdateSteps { change: StepChange::Ignore(_) | StepChange::Abandon(_), .. })
         );
         let Verdict::Answered(response) = verdict else { return *verdict == Verdict::Unknown && !stops_waiting };
-        let (name, branch) = match (request, response) {
-            (Request::UpdateSteps(update), Response::UpdateSteps(history)) => match update.change {
-                StepChange::Resume => {
-                    let branch = |name: &str| {
-                        let entry = history.steps.iter().find(|entry| entry.step.name == name);
-                        (name.to_owned(), entry.map_or(Branch::New, Branch::of))
-                    };
-                    self.branches = Some(self.body.split_whitespace().skip(1).map(branch).collect());
-                    return true;
+        match (request, response) {
+            (Request::EmitEvents(_), _) => self.writer.confirm(),
+            (Request::SaveProgress(_) | Request::ReportAttempts(_), _) => {}
+            (Request::UpdateSteps(UpdateSteps { change: StepChange::Resume, .. }), Response::UpdateSteps(history)) => {
+                self.begin_branches(&history.steps);
+            }
+            (Request::ResumeSteps(_), Response::ResumeSteps(page)) => {
+                let reading = self.reading.as_mut().expect("it has asked for a page");
+                if reading.add(page) {
+                    readings.insert(self.receipt.id, reading.clone());
+                    self.begin_branches(readings[&self.receipt.id].steps.values());
                 }
+            }
+            (request, response) => {
+                let Some((name, branch)) = self.branch_after(request, response) else { return false };
+                self.branches.get_or_insert_default().insert(name, branch);
+            }
+        }
+        true
+    }
+
+    fn begin_branches<'a>(&mut self, stored: impl IntoIterator<Item = &'a StepEntry>) {
+        let stored = BTreeMap::from_iter(stored.into_iter().map(|entry| (&*entry.step.name, Branch::of(entry))));
+        let branch = |name: &str| (name.to_owned(), stored.get(name).cloned().unwrap_or(Branch::New));
+        self.branches = Some(self.body.split_whitespace().skip(1).map(branch).collect());
+    }
+
+    /// The branch that a request belongs to, and how far it is with this answer. None if the delivery is over.
+    fn branch_after(&self, request: Request, response: &Response) -> Option<(String, Branch)> {
+        let before = |name: &str| self.branches.as_ref()?.get(name).cloned();
+        Some(match (request, response) {
+            (Request::UpdateSteps(update), Response::UpdateSteps(history)) => match update.change {
                 StepChange::Fail(failure) => match Branch::of(&history.steps[0]) {
                     Branch::Begun => (failure.name, Branch::Retries),
                     other => (failure.name, other),
@@ -175,32 +228,76 @@ impl Run {
                     other => (step.name, other),
                 },
                 StepChange::Ignore(steps) | StepChange::Abandon(steps) => (steps[0].name.clone(), Branch::Ended),
-                _ => return false,
+                _ => return None,
             },
             (Request::TakeStep(take), Response::TakeStep(taken)) => {
                 let step = taken.steps[0].clone();
-                let branch = if take.action == StepAction::Calling && step.state == StepState::Waiting {
-                    step.job.map_or(Branch::Unsent(step.unique), Branch::Sent)
-                } else {
-                    Branch::of(&StepEntry { step, awaited: true, ..StepEntry::default() })
+                let branch = match before(&take.name)? {
+                    _ if take.action == StepAction::Calling => {
+                        Branch::of_call(&CallBegun { step, ..CallBegun::default() })
+                    }
+                    Branch::Unnoted { job, wait_ms } if step.state == StepState::Waiting => {
+                        Branch::Noted { job, wait_ms }
+                    }
+                    _ => Branch::of_taken(&step),
                 };
                 (take.name, branch)
             }
-            (Request::Submit(job), Response::Submit(sent)) => {
-                (job.enqueue.queue.clone(), Branch::Sent(JobPlace { queue: job.enqueue.queue, id: sent.id }))
+            (Request::BeginCall(call), Response::BeginCall(begun)) => (call.name, Branch::of_call(begun)),
+            (Request::OpenMap(_), Response::OpenMap(MapOpened { id, next, .. })) => {
+                (ITEMS.to_owned(), Branch::Opened { id: *id, next: *next })
             }
-            _ => return false,
-        };
-        self.branches.get_or_insert_default().insert(name, branch);
-        true
+            (Request::EnqueueBatch(batch), Response::EnqueueBatch(sent)) if sent.refused.is_empty() => {
+                let Branch::Opened { id, next } = before(ITEMS)? else { return None };
+                (ITEMS.to_owned(), Branch::Opened { id, next: next + batch.messages.len() as u32 })
+            }
+            (Request::Submit(submit), Response::Submit(sent)) => {
+                let name = submit.enqueue.queue;
+                let job = JobPlace { queue: name.clone(), id: sent.id };
+                match before(&name)? {
+                    Branch::Unsent { wait_ms: wait_ms @ 1.., .. } => (name, Branch::Unnoted { job, wait_ms }),
+                    _ => (name, Branch::Sent(job)),
+                }
+            }
+            (Request::ReadJobValue(ReadJobValue { which: JobValue::Step(step), .. }), Response::ReadJobValue(read)) => {
+                match before(&step.name)? {
+                    Branch::Noted { job, .. } if read.value.is_none() => (step.name, Branch::Sent(job)),
+                    _ => (step.name, Branch::Ended),
+                }
+            }
+            _ => return None,
+        })
+    }
+
+    fn begin_call(&self, random: &mut Random, queue: &str) -> BeginCall {
+        let mut call = CallJob::new(&self.queue, self.receipt, queue, self.called_job(queue));
+        call.may_wait = random.chance(600);
+        // An entry also sends no job that its queue refuses.
+        let has_job = group_of(queue) == group_of(&self.queue) && random.chance(850);
+        BeginCall::new(&call, has_job)
     }
 
     /// Its body is `ORDER/STEP`.
-    fn called_job(&self, queue: &str, key: &str) -> Submit {
-        let options = Some(Box::new(EnqueueOptions { dedup_id: key.to_owned(), ..EnqueueOptions::default() }));
+    fn called_job(&self, queue: &str) -> Submit {
         let body = format!("{}/{queue}", self.body).into();
-        let enqueue = Enqueue { queue: queue.to_owned(), body, options, if_token: None };
-        Submit { unique: Some(Unique { key: key.to_owned(), ..Unique::default() }), ..Submit::new(enqueue) }
+        let job = Submit::new(Enqueue { queue: queue.to_owned(), body, ..Enqueue::default() });
+        if is_detached(&self.body) { job.detached() } else { job }
+    }
+
+    /// Their bodies are `ORDER/STEP/PLACE`.
+    fn items(&self, map: u64, places: std::ops::RangeInclusive<u32>) -> EnqueueBatch {
+        let item = |place| {
+            let member = Some(Member { queue: ITEMS.into(), id: map, place });
+            Submit { member, ..self.called_job(&format!("{ITEMS}/{place}")) }.into()
+        };
+        EnqueueBatch::new(ITEMS, places.map(item))
+    }
+
+    fn called_job_with_key(&self, queue: &str, key: &str) -> Submit {
+        let mut job = self.called_job(queue);
+        job.enqueue.options = Some(Box::new(EnqueueOptions { dedup_id: key.to_owned(), ..EnqueueOptions::default() }));
+        job.unique = Some(Unique { key: key.to_owned(), ..Unique::default() });
+        job
     }
 
     fn update(&self, change: StepChange) -> Request {

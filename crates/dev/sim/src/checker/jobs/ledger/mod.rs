@@ -37,6 +37,7 @@ pub(super) struct Now {
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
     replacements_rerun: bool,
+    cancels_members: bool,
     /// The true time of its commit.
     true_us: u64,
 }
@@ -105,6 +106,8 @@ struct Joining {
 pub(super) struct Ledger {
     now: Now,
     jobs: BTreeMap<Index, Job>,
+    /// The members of joins that have left undone, which the next entry cancels.
+    orphans: Vec<Index>,
     /// The jobs that are in a queue.
     live: BTreeSet<Index>,
     /// The jobs that were cancelled or purged while they ran, each with the end of its delivery.
@@ -228,6 +231,7 @@ impl Ledger {
             elapsed_ms,
             by_log: applied.by_log,
             replacements_rerun: applied.from_level_7,
+            cancels_members: applied.from_level_7,
             true_us,
         };
         if std::mem::replace(&mut self.now, now).term != term {
@@ -302,7 +306,12 @@ impl Ledger {
                 _ => false,
             };
         }
-        if let State::Left(_) = state {
+        if let State::Left(end) = state {
+            if let Some(join) =
+                self.jobs[&id].join.as_ref().filter(|_| end != JobState::Done && self.now.cancels_members)
+            {
+                self.orphans.extend(join.members.values());
+            }
             self.job_mut(id).token = None;
             self.live.remove(&id);
         }
@@ -334,6 +343,11 @@ impl Ledger {
             self.set(id, state);
         }
         self.free_slots(|_, until_ms| until_ms <= log_ms);
+        while let Some(id) = self.orphans.pop() {
+            if self.live.contains(&id) {
+                self.take_away(id, JobState::Cancelled);
+            }
+        }
         while let Some((id, state)) = self.live.iter().find_map(|id| Some((*id, self.end_of_join(&self.jobs[id])?))) {
             self.job_mut(id).join.as_mut().expect("it is a join").has_failed = state == State::Dead;
             self.set(id, state);

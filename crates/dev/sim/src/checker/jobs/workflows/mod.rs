@@ -6,6 +6,11 @@
 //! - A job whose call has failed for good never runs, unless an operator has named it.
 //! - A job wakes in the entry that ends one of its waits. The audit sees to it that all waits end.
 //! - A fenced send stores its job and its token, or neither.
+//! - Workers get all steps, with their whole values (`answers`).
+//! - Children end with their order, a map has its outcomes in order, and an end is published once (`children`).
+
+mod answers;
+mod children;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +18,8 @@ use trine_primitives::ids::GroupId;
 use trine_protocol::ErrorCode;
 use trine_protocol::lock::ListFences;
 use trine_protocol::queue::{
-    JobState, ShowJobs, StepAction, StepChange, StepEntry, StepKind, StepLine, StepState, Submit, Submitted,
+    BeginCall, CallBegun, JobState, Setting, ShowJobs, StepAction, StepChange, StepEntry, StepKind, StepLine,
+    StepState, Submit, Submitted,
 };
 use trine_queue::{Answer, Command, Instants, State};
 use trine_raft::Entry;
@@ -22,7 +28,7 @@ use super::witness::{Applied, Event, Witness};
 use super::{GlobalId, Reached, arrivals, same, usable};
 use crate::checker::Check;
 use crate::workload::runners::Origin;
-use crate::workload::workflows::{CALLED, ORDERS, OUTBOX, QUEUES, group_of};
+use crate::workload::workflows::{CALLED, ENDS, ITEMS, ORDERS, OUTBOX, QUEUES, group_of};
 
 /// The final states and values of an order's steps, by their names.
 type Outcomes = BTreeMap<String, (StepState, String)>;
@@ -31,10 +37,17 @@ type Outcomes = BTreeMap<String, (StepState, String)>;
 pub(crate) struct WorkflowsChecker {
     /// Each job under its newest id.
     jobs: BTreeMap<GlobalId, Job>,
+    /// The body of each job, under every id that it has had.
+    bodies: BTreeMap<GlobalId, String>,
+    /// By the job and the version.
+    readings: BTreeMap<(GlobalId, String), answers::Reading>,
     /// By the body of the order.
     outcomes: BTreeMap<String, Outcomes>,
     /// By the body of the called job.
     calls: BTreeMap<String, Call>,
+    children: children::Children,
+    /// The orders whose last end was published.
+    ends: BTreeSet<u64>,
     /// The token in the fence of the sends; 0 for none.
     fence: u64,
     pub(super) reached: Reached,
@@ -49,6 +62,9 @@ pub(crate) struct Job {
     awaited: BTreeSet<String>,
     /// That delivery has ended with a snooze.
     is_suspended: bool,
+    is_done: bool,
+    /// An operator has cancelled it by its id.
+    is_cancelled: bool,
 }
 
 impl Job {
@@ -63,6 +79,14 @@ struct Call {
     is_given_up: bool,
     /// An operator has retried its dead job by id, or a late worker has finished that. So it may be done and given up.
     is_overruled: bool,
+}
+
+/// Whether a step in the log has this value, of which it may show only the start and the length.
+fn has_value(step: &StepLine, whole: &str) -> bool {
+    match step.large {
+        Some(large) => large.bytes as usize == whole.len() && whole.starts_with(step.value.trim_end_matches('…')),
+        None => step.value == whole,
+    }
 }
 
 fn name_of(queue: &str) -> Option<&'static str> {
@@ -92,18 +116,35 @@ impl WorkflowsChecker {
         if group.0 == group_of(ORDERS) {
             self.check_fence(entry, applied, witness)?;
         }
+        let now = Instants { log_ms: entry.log_ms, elapsed_ms: entry.elapsed_ms };
         if let Event::Queue(command, answer) = &applied.event {
-            self.judge(group, command, answer)?;
+            match (&**command, answer) {
+                (Command::ResumeSteps(resume), Answer::StepsResumed(page)) => {
+                    self.check_page((group, now), resume, page, state)?;
+                }
+                (Command::BeginCall(call), Answer::CallBegun(got)) => {
+                    let new_id = Some(applied.id).filter(|id| state.is_live(*id));
+                    self.call_begun(group, call, got, new_id)?;
+                }
+                _ => self.judge(group, command, answer)?,
+            }
         }
         for (queue, id, copy) in arrivals(applied, state) {
+            if queue == ENDS {
+                self.published(copy)?;
+                continue;
+            }
             let original = Origin::read(&copy.headers).and_then(|from| self.jobs.remove(&(from.group, from.id)));
             let Job { body, .. } = original.ok_or_else(|| format!("{queue} stores {:?} a second time", copy.body))?;
             let queue = name_of(queue).ok_or("a move has an unknown target")?;
             self.reached.note("move with outcomes", self.outcomes.contains_key(&body));
-            self.jobs.insert((group, id), Job { queue, body, ..Job::default() });
+            self.add_job((group, id), queue, body);
         }
-        self.jobs.retain(|(home, id), _| *home != group || state.is_live(*id));
-        let now = Instants { log_ms: entry.log_ms, elapsed_ms: entry.elapsed_ms };
+        let has_left = |(home, id): &GlobalId, _: &mut Job| *home == group && !state.is_live(*id);
+        for (global_id, job) in Vec::from_iter(self.jobs.extract_if(.., has_left)) {
+            self.left(global_id, &job, applied.from_level_7);
+        }
+        self.note_cancels(group, state);
         let global_ids = Vec::from_iter(self.jobs.keys().copied().filter(|(home, _)| *home == group));
         global_ids.into_iter().try_for_each(|global_id| self.observe(global_id, now, state))
     }
@@ -136,6 +177,23 @@ impl WorkflowsChecker {
             (Command::SubmitFenced(send), Answer::FencedSubmitted(got)) => self.sent(group, &send.job, &got.job),
             (Command::Submit(job), Answer::Submitted(got)) => self.sent(group, job, got),
             (_, Answer::Delivered(got)) => got.iter().try_for_each(|one| self.delivered((group, one.id))),
+            (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got)) if batch.queue == ITEMS => {
+                let mut stored = super::newly_stored(batch, got);
+                stored.try_for_each(|(id, sent)| {
+                    self.sent(group, &batch.single(sent.clone()), &Submitted { id, ..Submitted::default() })
+                })
+            }
+            (Command::FinishItems(finish), Answer::ItemsFinished(got)) if got.refused.is_empty() => {
+                self.finished((group, finish.receipts[0].id), &finish.results[0])
+            }
+            (_, Answer::JobCancelled(got)) => {
+                self.jobs.entry((group, got.id)).and_modify(|job| job.is_cancelled = true);
+                Ok(())
+            }
+            (Command::Amend(amend), _) => {
+                self.children.publishes |= amend.settings.contains(&Setting::EventsTo(ENDS.into()));
+                Ok(())
+            }
             (_, Answer::Acked(got)) => self.finished((group, got.id), ""),
             (_, Answer::JobReadied(got)) if got.was == JobState::Dead => {
                 let body = self.job((group, got.id))?.body.clone();
@@ -152,9 +210,18 @@ impl WorkflowsChecker {
                 self.check_step(&body, &step, false)
             }
             (Command::TakeStep(take), Answer::JobSteps(got)) => {
+                let global_id = (group, take.receipt.id);
                 let step = got.steps[0].clone();
-                let awaited = step.state == StepState::Waiting && take.action != StepAction::Calling;
-                self.answered((group, take.receipt.id), &StepEntry { step, awaited, ..StepEntry::default() })
+                if let StepAction::Run(value) = &take.action {
+                    self.function_ran(global_id, &step, value)?;
+                }
+                if step.kind == StepKind::Call {
+                    let order = self.job(global_id)?.body.clone();
+                    self.attach(&order, &step.name, step.job.is_some());
+                }
+                let begins_wait = !matches!(take.action, StepAction::Calling | StepAction::Sent(_));
+                let awaited = step.state == StepState::Waiting && begins_wait;
+                self.answered(global_id, &StepEntry { step, awaited, ..StepEntry::default() })
             }
             (Command::UpdateSteps(update), Answer::StepHistory(got)) => {
                 let global_id = (group, update.receipt.id);
@@ -175,6 +242,36 @@ impl WorkflowsChecker {
         self.jobs.get_mut(&global_id).ok_or_else(|| format!("a command reaches job {}, which has left", global_id.1))
     }
 
+    fn add_job(&mut self, global_id: GlobalId, queue: &'static str, body: String) {
+        self.bodies.insert(global_id, body.clone());
+        self.jobs.insert(global_id, Job { queue, body, ..Job::default() });
+    }
+
+    /// Notes the value of a `Run` as the step's outcome, if it is the first.
+    fn function_ran(&mut self, global_id: GlobalId, step: &StepLine, value: &str) -> Check {
+        let order = self.job(global_id)?.body.clone();
+        if step.state == StepState::Done {
+            let outcomes = self.outcomes.entry(order).or_default();
+            outcomes.entry(step.name.clone()).or_insert_with(|| (StepState::Done, value.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// `new_id` is that of the job which the entry has stored, if it has.
+    fn call_begun(&mut self, group: GroupId, call: &BeginCall, got: &CallBegun, new_id: Option<u64>) -> Check {
+        self.reached.note("call in one entry", new_id.is_some());
+        self.reached.note("call that waits briefly", got.wait_ms > 0);
+        if let Some(id) = new_id {
+            let job = call.job.as_deref().ok_or("a call without a job has stored one")?;
+            same("the job that a call has sent", got.step.job.as_ref().map(|job| job.id), Some(id))?;
+            self.sent(group, job, &Submitted { id, ..Submitted::default() })?;
+        }
+        let order = self.job((group, call.receipt.id))?.body.clone();
+        self.attach(&order, &call.name, true);
+        let awaited = got.step.state == StepState::Waiting && got.is_sent && got.wait_ms == 0;
+        self.answered((group, call.receipt.id), &StepEntry { step: got.step.clone(), awaited, ..StepEntry::default() })
+    }
+
     fn sent(&mut self, group: GroupId, job: &Submit, got: &Submitted) -> Check {
         let Some(queue) = name_of(&job.enqueue.queue) else { return Ok(()) };
         self.reached.note("repeated send of a call", got.duplicate);
@@ -189,7 +286,7 @@ impl WorkflowsChecker {
                 return Err(format!("'{body}' is sent twice: {call:?}"));
             }
         }
-        self.jobs.insert((group, got.id), Job { queue, body, ..Job::default() });
+        self.add_job((group, got.id), queue, body);
         Ok(())
     }
 
@@ -198,6 +295,8 @@ impl WorkflowsChecker {
         self.reached.note("woken job", job.is_suspended);
         job.is_suspended = false;
         job.awaited.clear();
+        let job = &self.jobs[&global_id];
+        self.check_has_parent(job)?;
         match self.calls.get(&job.body) {
             Some(call) if call.is_given_up && !call.is_overruled => {
                 Err(format!("'{}' was given up, and runs", job.body))
@@ -207,7 +306,8 @@ impl WorkflowsChecker {
     }
 
     fn finished(&mut self, global_id: GlobalId, result: &str) -> Check {
-        let Some(job) = self.jobs.get(&global_id) else { return Ok(()) };
+        let Some(job) = self.jobs.get_mut(&global_id) else { return Ok(()) };
+        job.is_done = true;
         let Some(call) = self.calls.get_mut(&job.body) else { return Ok(()) };
         call.is_overruled |= job.state == JobState::Dead;
         if call.is_given_up && !call.is_overruled {
@@ -231,9 +331,11 @@ impl WorkflowsChecker {
     /// Compares a step with its outcome, or notes that outcome.
     fn check_step(&mut self, order: &str, step: &StepLine, is_handled: bool) -> Check {
         let StepLine { name, kind, state, value, .. } = step;
-        if let Some(known) = self.outcomes.get(order).and_then(|outcomes| outcomes.get(name)) {
-            let compared = same("has changed", (state, value), (&known.0, &known.1));
-            return compared.map_err(|what| format!("step '{name}' of '{order}' {what}"));
+        if let Some((known_state, known_value)) = self.outcomes.get(order).and_then(|outcomes| outcomes.get(name)) {
+            if state == known_state && has_value(step, known_value) {
+                return Ok(());
+            }
+            return Err(format!("a step of '{order}' has changed from {known_state:?} {known_value:.100} to {step:?}"));
         }
         if !is_handled && !matches!(state, StepState::Done | StepState::TimedOut) {
             return Ok(());
@@ -243,6 +345,9 @@ impl WorkflowsChecker {
         if *kind != StepKind::Call {
             return Ok(());
         }
+        if name == ITEMS {
+            return self.check_outcomes(order, step);
+        }
         let body = format!("{order}/{name}");
         let call = self.calls.get_mut(&body).ok_or_else(|| format!("'{body}' has an outcome, and was never sent"))?;
         call.is_given_up = is_handled;
@@ -251,7 +356,15 @@ impl WorkflowsChecker {
         if is_handled && call.is_overruled {
             return Ok(());
         }
-        same(&format!("the result of '{body}' at its caller"), (!is_handled).then_some(value), call.result.as_ref())
+        match &call.result {
+            None if is_handled => Ok(()),
+            Some(result) if !is_handled && has_value(step, result) => {
+                // The step may have only the start of the result.
+                self.outcomes.entry(order.to_owned()).or_default().insert(name.clone(), (*state, result.clone()));
+                Ok(())
+            }
+            result => Err(format!("the result of '{body}' is {result:.100?}, and its caller has {step:?}")),
+        }
     }
 
     /// Looks at a job as an operator would.
