@@ -225,17 +225,20 @@ OWN_FORMS = {
     "rate": ("str | tuple[int, Duration] | None", '`"10/s"`, `"100/5m"`, `"1000/h"`, or a count and a time; None for no limit.'),
     "limit_by": ("LimitBy", '`"queue"`, `"key"` or `"tenant"`.'),
 }
+# The schema has no rows for the settings of a profile. These need a higher feature level than `Amend`.
+NEWER_PROFILE_SETTINGS = {"EventsTo": 7, "Events": 7}
 SETTINGS = '''"""The table of a queue's settings. Written by generate.py from protocol/schema.json: do not edit."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Literal, TypeAlias, TypedDict
 
 from .. import wire
 from .._leases.hold import Duration
 
 LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
+JobEnd: TypeAlias = Literal["dead", "cancelled", "done"]
 
 # The settings that are no part of a policy, each with its field in `wire.QueueLimits`.
 LIMITS = {limits}
@@ -249,11 +252,15 @@ class Settings(TypedDict, total=False):
 {docs}
     weight: The weights of some tenants; the others stay.
     dead_to: The declared queue to which dead messages move; None if they stay. Only `amend` takes it.
+    events_to: The topic or queue that gets a message whenever a job ends; None for none. Only `amend` takes it.
+    events: The ends that are published there; by default all. Only `amend` takes it.
     """
 
 {fields}
     weight: Mapping[str, int]
     dead_to: str | None
+    events_to: str | None
+    events: Sequence[JobEnd]
 '''
 
 
@@ -272,7 +279,7 @@ def settings(schema: Json) -> str:
 
 def newer_settings(schema: Json) -> list[str]:
     amend = next(command for command in schema["commands"] if command["name"] == "Amend")
-    levels = {row["case"]: row["level"] for row in schema["settings"] if row["level"] > amend["level"]}
+    levels = {row["case"]: row["level"] for row in schema["settings"] if row["level"] > amend["level"]} | NEWER_PROFILE_SETTINGS
     return ["", "# The cases of `Setting` that need a higher feature level than `Amend`.", f"NEWER_SETTINGS: dict[str, int] = {json.dumps(levels)}"]
 
 
@@ -372,7 +379,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, overload
 
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
 from ._client.connection import Request
@@ -383,8 +390,8 @@ from ._runtime.portal import bare
 from ._runtime.twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .cache import Change, Fill
 from .commit import Pending
-from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
-from .jobs.steps import Parallel, Step
+from .jobs import JobEvent, JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Outcome, Prepared, Sent, Settings, Which
+from .jobs.steps import Map, Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
@@ -431,11 +438,18 @@ DIRECT = {
     "Job.step": "self._it._steps.run_here(self, self._portal.wait, name, function, args, kwargs)  # noqa: SLF001",
     "Job.gather": "Parallel(self._it._steps).gather_here(self._portal.wait, branches, return_exceptions)  # noqa: SLF001",
     "Job.first": "Parallel(self._it._steps, name).first_here(self._portal.wait, branches)  # noqa: SLF001",
-    # So may the properties and serializers of an argument.
+    # A replay of these needs no event loop.
+    "Job.sleep": "self._it._steps.wait_here(self._portal.wait, 'Sleep', name, lambda: self._it.sleep(name, time))  # noqa: SLF001",
+    "Job.wait": "self._it._steps.wait_here(self._portal.wait, 'Wait', name, lambda: self._it.wait(name, timeout))  # noqa: SLF001",
+    "Job.call": "self._it._steps.call_here(self._portal.wait, name, called, detached)  # noqa: SLF001",
+    "Job.patched": "self._it._steps.patched_here(self._portal.wait, name)  # noqa: SLF001",
+    # The properties and serializers of an argument may belong to a transaction too.
+    "Job.map": "Map(self._it._steps, name, task, items, at_once, detached).take_here(self._portal.wait)  # noqa: SLF001",
+    "Job.emit": "self._it._steps.emit_here(self._portal.wait, value)  # noqa: SLF001",
     "Cached.invalidate": "self._it._invalidate_here(self._wait, self._it.key(*args, **kwargs))  # noqa: SLF001",
     "Task.send": "self._send(self._it._sender._sending(args, kwargs))  # noqa: SLF001",
     "Task.send_many": "self._wait(self._it._sender._sending_many(calls))  # noqa: SLF001",
-    "Task.call": "self._wait(bare(job).call(name, self._it.prepare(*args, **kwargs)))",
+    "Task.call": "self._wrap(job).call(name, self._it.prepare(*args, **kwargs))",
     "Sender.send": "self._send(self._it._sending(args, kwargs))  # noqa: SLF001",
     "Sender.send_many": "self._wait(self._it._sending_many(calls))  # noqa: SLF001",
     # A lock that does not reach its caller is released.

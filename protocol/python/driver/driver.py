@@ -147,12 +147,17 @@ async def take_steps(job: trine.Job, act: Fields, tell: Callable[..., None]) -> 
     async def step(idempotency_key: str) -> Any:
         tell(event="step", name=act["name"], key=idempotency_key)
         await perform_all(job, act.get("acts", []), tell)
-        return os.environ["DRIVER_NAME"]
+        return "x" * act["length"] if "length" in act else os.environ["DRIVER_NAME"]
 
     branches = {branch["label"]: functools.partial(perform_all, job, branch["acts"], tell) for branch in act.get("branches", [])}
     match act["do"]:
         case "step":
-            return await job.step(trine.Step(act["name"], attempts=act.get("attempts")), step)
+            value = await job.step(trine.Step(act["name"], attempts=act.get("attempts")), step)
+            return len(value) if "length" in act else value
+        case "emit":
+            await job.emit("x" * act["length"] if "length" in act else act["value"])
+        case "patched":
+            return await job.patched(act["name"])
         case "charge":
             return asdict(await job.step(act["name"], charge))
         case "sleep":
@@ -166,7 +171,15 @@ async def take_steps(job: trine.Job, act: Fields, tell: Callable[..., None]) -> 
             typed = trine.Trine(t.caller).task(queue=act["queue"], name=act["task"])(charge)
             return asdict(await job.call(act["name"], typed.prepare(act["arg"])))
         case "call":
-            return await job.call(act["name"], tasks(act["queue"])[act["task"]].prepare(act["arg"]))
+            return await job.call(act["name"], tasks(act["queue"])[act["task"]].prepare(act["arg"]), detached=act.get("detached", False))
+        case "map":
+            task = tasks(act["queue"])[act["task"]]
+            outcomes = await job.map(act["name"], task, act["args"], at_once=act.get("at_once"), detached=act.get("detached", False))
+            return [{"error": str(outcome.error)} if outcome.error else {"value": outcome.value} for outcome in outcomes]
+        case "bookmark":
+            return await job.bookmark()
+        case "save":
+            await job.save(act["value"])
         case "is_last":
             is_last = job.is_last_attempt
             tell(event="asked", last=is_last)
@@ -200,6 +213,10 @@ class Client:
 
     async def result(self, queue: str, job: Fields) -> Any:
         return await t.queue(queue).result(sent_of(queue, job), timeout=60)
+
+    async def events(self, queue: str, job: Fields, after: int = 0) -> list[Fields]:
+        events = t.queue(queue).events(sent_of(queue, job), after)
+        return [asdict(event) | {"state": event.state and event.state.lower()} async for event in events]
 
     async def cancel(self, queue: str, job: Fields) -> None:
         await t.queue(queue).cancel(sent_of(queue, job))

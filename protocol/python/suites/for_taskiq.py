@@ -8,7 +8,7 @@ import types
 import uuid
 
 import pytest
-from taskiq import InMemoryBroker
+from taskiq import InMemoryBroker, TaskiqMessage
 from tests.utils import AsyncQueueBroker
 
 import trine
@@ -25,15 +25,15 @@ reached = []
 init_in_memory, kick_in_memory, init_queue = InMemoryBroker.__init__, InMemoryBroker.kick, AsyncQueueBroker.__init__
 
 
-async def admit_all(_job):
-    return True
+def admit_all(_held):
+    return TaskiqMessage(task_id="", task_name="any", labels={}, args=[], kwargs={})
 
 
 def add_trine(broker):
     name = f"taskiq-suite-{uuid.uuid4().hex}"
     broker.trine, broker.result_backend = TrineBroker(t, name), TrineResultBackend(t, prefix=name, keep=600)
-    # Their tests register tasks with their own broker, and also send messages that its receiver has to skip.
-    broker.trine._admit = admit_all
+    # Their tests give a new worker 0.3 s, which is too short to start the process that renews while a task holds the GIL.
+    broker.trine._intake._holder.start_keeper = lambda: None
 
 
 async def take(broker):
@@ -48,6 +48,9 @@ class InMemory:
     def __init__(self, *arguments, **named):
         init_in_memory(self, *arguments, **named)
         add_trine(self)
+        # Their tests also send messages that the receiver has to skip.
+        self.trine.register_task(lambda: None, "any")
+        self.trine._admit = admit_all
 
     async def kick(self, message):
         await self.trine.kick(message.model_copy(update={"labels": {**message.labels, "delay": 0}}))
@@ -58,6 +61,8 @@ class Queue:
     def __init__(self):
         init_queue(self)
         add_trine(self)
+        # Their receiver uses these of their broker, and has to call the middleware that ours adds.
+        self.trine.local_task_registry, self.trine.middlewares = self.local_task_registry, self.middlewares
         self.queue = types.SimpleNamespace(get=lambda: take(self))
 
     async def kick(self, message):

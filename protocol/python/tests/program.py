@@ -92,3 +92,11 @@ async def pages(job: trine.Job) -> list[int]:
                     log.info("refused", extra={"fields": {"error": type(error).__name__}})
                 return []
     return list(left)
+
+
+@t.task(queue=QUEUE, back_off=0)
+async def narrate(job: trine.Job) -> None:
+    """Emits the number of its attempt. The first attempt never ends."""
+    await job.emit(job.attempt)
+    if job.attempt == 1:
+        await asyncio.Event().wait()

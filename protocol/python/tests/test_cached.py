@@ -23,6 +23,7 @@ from uuid import UUID
 
 import trine
 from trine import errors, wire
+from trine._cache.parts import BYTES_MAX
 
 from .cluster import OnNodes, needs_nodes
 from .kinds import Charge, Colour, Fee, Level, Page, Refund, Row, Size, Sku
@@ -368,12 +369,12 @@ class Values(OnNodes):
             self.assertEqual((found, len(runs)), ([result, result], 1))
 
     async def test_a_result_that_cannot_be_stored_is_returned(self) -> None:
-        for result in ("x" * wire.VALUE_BYTES_MAX, Charge(1), float("inf")):
-            with self.assertLogs("trine.cache", "WARNING") as logged:
+        for result in ("x" * 100, Charge(1), float("inf")):
+            with self.assertLogs("trine.cache", "WARNING") as logged, patch("trine.cached.STORED_BYTES_MAX", 100):
                 found = [await asyncio.wait_for(function(self.tag), 20) for function in self.functions(result, Any, []) * 2]
             self.assertTrue(found == [result] * 4)
             self.assertEqual((len(logged.records), await self.t.cache.get(self.tag)), (2, None))
-        self.assertEqual(len(await self.t.cache.get_or_fill(self.tag, lambda: bytes(2_000_000))), 2_000_000)
+        self.assertEqual(len(await self.t.cache.get_or_fill(self.tag, lambda: bytes(BYTES_MAX + 1))), BYTES_MAX + 1)
 
     async def test_a_failed_write_costs_no_result_and_no_invalidation(self) -> None:
         call, failures = self.t.caller.call, {wire.WriteKeys: errors.Overloaded("short of room"), wire.Delete: errors.OutcomeUnknown("cut off")}

@@ -22,9 +22,9 @@ def as_sent(value: Any) -> Any:
     """The value as nodes send it: they leave out the last fields of these while they are empty."""
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.Dequeue, wire.ChangeMessages, wire.EnqueueOptions)
-    others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.JobSent)
-    with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms)
-    with_history = (wire.SearchMessages, wire.JobBrief)
+    others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.JobSent, wire.Profile)
+    with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms, wire.StepLine, wire.StepEntry, wire.JobRun, wire.JobRecord)
+    with_history = (wire.SearchMessages, wire.JobBrief, wire.JobFilter)
     with_a_flag = (wire.ShowJob, wire.WriteKey)
     if isinstance(value, wire.DeclareTopic) and value.refuse_unrouted is None:
         return (value.topic,)

@@ -97,6 +97,8 @@ class WorkThatHasBegun(Flooded):
 
     async def test_cache_writes_share_that_limit(self) -> None:
         await self.flood([wire.Put("key", LARGE)] * 200)
+        # On a connection that has been quiet, a write first reads what has arrived, and a renewal could pass even the first one.
+        await self.node.until_asked(wire.Put)
         await self.call(RENEW)
         self.assertEqual(len(self.arrived(wire.Put)), 1)
 
@@ -130,8 +132,11 @@ class WorkThatHasBegun(Flooded):
         sends = await self.flood(numbered(200, LARGE))
         opened = await self.client.cache.connection(PATIENCE_S)
         for _ in range(3 * connection.SILENCES_MAX):
-            opened._check_silence()
-            opened._check_silence()
+            for _ in range(2):
+                # Each check sets a timer for the next. If those piled up, they would count as many silences at once.
+                if opened._silence_timer:
+                    opened._silence_timer.cancel()
+                opened._check_silence()
             opened.is_in_doubt = True
             await opened.confirm(PATIENCE_S)
         self.recover()

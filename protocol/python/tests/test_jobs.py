@@ -209,16 +209,12 @@ class WithoutCluster(unittest.IsolatedAsyncioTestCase):
             await t.cache.add("{a}n", if_delivery=job)
         self.assertEqual([asked.header.session for asked in node.of(wire.WriteKey)], [0])
 
-    async def test_a_bookmark_is_repeated_only_over_the_version_that_was_read(self) -> None:
-        got = wire.Got(b"1", wire.Version(7, 0), "E", "LocalCache")
-        node, _, job = await self.scripted(Cut(), got, wire.Transacted(None, None, None, wire.Version(8, 0), None))
+    async def test_a_bookmark_is_repeated_under_its_number_which_rises(self) -> None:
+        node, _, job = await self.scripted(Cut(), wire.ProgressSaved(), wire.ProgressSaved())
         await job.save(1)
-        self.assertEqual([asked.message.write["Put"][2] for asked in node.of(wire.Transact)], ["Absent", {"Version": (7, 0)}])
-
-    async def test_a_bookmark_that_may_be_stored_is_not_reported_as_refused(self) -> None:
-        _, _, job = await self.scripted(Cut(), errors.Forbidden("it may not read"))
-        with self.assertRaises(errors.OutcomeUnknown):
-            await job.save(1)
+        await job.save(2)
+        first, repeated, second = (asked.message.number for asked in node.of(wire.SaveProgress))
+        self.assertTrue(0 < first == repeated < second)
 
     async def test_only_the_result_tells_whether_an_acknowledgement_without_an_answer_was_done(self) -> None:
         answers = Cut(), errors.NotInFlight("gone"), wire.Got(b"1", wire.Version(7, 0), "E", "LocalCache", RESULT)

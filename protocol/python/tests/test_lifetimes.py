@@ -41,7 +41,7 @@ class Lifetimes(OnNodes):
             self.assertIsNone((await anext(states)).value)
 
     async def test_a_lock_is_free_again_if_its_key_cannot_be_written(self) -> None:
-        with self.assertRaises(errors.TooLarge):
+        with self.assertRaises(errors.TooLarge), patch("trine._cache.parts.Parts._put", side_effect=errors.TooLarge("the cache is full")):
             await self.t.cache.ephemeral(f"{self.tag}large", bytes(2**20 + 1), lease=60).acquire()
         async with self.t.lock(f"{self.tag}large", wait=0) as held:
             self.assertFalse(held.previous)

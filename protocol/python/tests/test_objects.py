@@ -9,6 +9,7 @@ from datetime import datetime, timedelta, timezone
 
 import trine
 from trine import errors, wire
+from trine._cache.parts import BYTES_MAX
 from trine.placement import Ring
 
 from .cluster import REDIS_SERVER, OnNodes, eventually
@@ -350,7 +351,7 @@ class Cache(OnNodes):
     async def test_a_value_that_is_too_large_stops_no_other_write(self) -> None:
         a, b, c = (f"{self.tag}{name}" for name in "abc")
         with self.assertRaises(errors.TooLarge):
-            await self.t.cache.set_many({a: "1", b: bytes(wire.VALUE_BYTES_MAX + 1), c: "1"})
+            await self.t.cache.set_many({a: "1", b: bytes(BYTES_MAX + 1), c: "1"})
         self.assertEqual(await self.t.cache.get_many([a, b, c]), {a: b"1", c: b"1"})
 
     async def test_a_batch_of_keys_is_atomic_if_that_is_asked_for(self) -> None:

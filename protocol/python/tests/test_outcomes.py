@@ -111,14 +111,10 @@ class Outcomes(WithWorker):
             raising(ValueError("ö" * 9000 + " no such customer"))
 
         await task.send()
-        with mock.patch.object(self.t.caller, "call", wraps=self.t.caller.call) as call:
-            self.start()
-            self.assertEqual(await self.outcomes(2), {"task failed": 1, "task dead": 1})
-        self.assertEqual([made.args[0].evictable for made in call.call_args_list if isinstance(made.args[0], wire.WriteKeys)], [True])
+        self.start()
+        self.assertEqual(await self.outcomes(2), {"task failed": 1, "task dead": 1})
         (message,) = await self.messages("Dead")
-        stored = (await self.t.call(wire.Get(f"{{tasks}}:job:{message.id}:traceback"))).value
-        delivery, _, text = (stored or b"").decode().partition("\n")
-        self.assertEqual(delivery, f"{message.id} {message.token}")
+        text = ((await self.t.call(wire.ReadJobValue("tasks", message.id, "Traceback"))).value or b"").decode()
         self.assertRegex(text, r"(?s)^Traceback .* in raising\n.*\[\.\.\.\].* no such customer\n$")
         self.assertLessEqual(len(text.encode()), TRACEBACK_BYTES_MAX)
 

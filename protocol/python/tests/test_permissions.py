@@ -24,6 +24,7 @@ IDENTITIES = {
     "idle": ["queue:* idle"],
     "pay": ["queue:* pay"],
     "taker": ["queue:take,manage taken"],
+    "streamer": ["queue:take streamed"],
     "parts": ["queue:* parts", "cache:write {parts}:job:*"],
     "revoked": ["worker kept", "worker revoked"],
     "cron": ["queue:send,take,look cron"],
@@ -123,8 +124,10 @@ class OnGuardedNode(IsolatedAsyncioTestCase):
         await until(lambda: any(count and f'"{task}"' in name and f'"{outcome}"' in name for name, count in worker.metrics.samples.items()))
 
     async def has_traceback(self, t: trine.Trine, sent: Sent) -> None:
-        key = key_of(sent.queue, sent.id, await t.caller.groups()) + ":traceback"
-        await eventually(lambda: t.cache.get(key))
+        async def read() -> bytes | None:
+            return (await t.call(wire.ReadJobValue(sent.queue, sent.id, "Traceback"))).value
+
+        await eventually(read)
 
     async def test_a_worker_that_can_run_nothing_ends_with_the_lines(self) -> None:
         t = self.connect("idle")
@@ -268,10 +271,24 @@ class OnGuardedNode(IsolatedAsyncioTestCase):
         outcomes = await asyncio.gather(*attempts, return_exceptions=True)
         self.assertEqual(list(map(type, outcomes)), [errors.Forbidden] * len(attempts))
 
+    async def test_progress_and_events_need_only_the_permission_to_take(self) -> None:
+        sent = await self.admin.queue("streamed").send("x")
+        queue = self.connect("streamer").queue("streamed")
+        job = await queue.get(wait=PATIENCE_S, visibility=600)
+        assert job
+        await job.save(7)
+        await job.emit("hello")
+        self.assertEqual((await job.bookmark(), await queue.progress(sent)), (7, 7))
+        await job.ack()
+        self.assertEqual([event.value async for event in queue.events(sent)], ["hello", None])
+        self.assertEqual(self.node.refusals("streamer"), [])
+        with self.assertRaisesRegex(errors.Forbidden, "queue:look"):
+            await anext(self.connect("idle").queue("streamed").events(sent))
+
     async def test_what_the_package_only_tries_is_no_refusal(self) -> None:
         sent = await self.admin.queue("taken").send({"task": "double", "args": [1]})
         t = self.connect("taker")
-        # The package first asks with `queue:look`, and then for the job's progress in the cache.
+        # The package first asks with `queue:look`, both for the job's state and for its progress.
         self.assertEqual((await t.queue("taken").state(sent)).state, "Waiting")
         await t.queue("taken").declare(max_deliveries=3)
         self.assertEqual(self.node.refusals("taker"), [])

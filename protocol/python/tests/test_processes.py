@@ -126,6 +126,17 @@ class Process(WithWorkers):
         await self.interrupt(signal.SIGKILL)
         self.assertEqual(await self.t.cache.get(f"{self.queue}:pages"), b"5")
 
+    async def test_a_job_that_has_emitted_starts_a_new_attempt_after_its_process_has_died(self) -> None:
+        process = await self.start()
+        started = (await self.log(process, "started"))[-1]
+        await self.send("slow")
+        await asyncio.wait_for(self.begun(), 30)
+        events = self.t.queue(self.queue).events(await self.send("narrate"))
+        self.assertEqual((await asyncio.wait_for(anext(events), 60)).value, 1)
+        os.kill(started["pid"], signal.SIGKILL)
+        rest = [await asyncio.wait_for(anext(events), 60) for _ in range(3)]
+        self.assertEqual([(event.kind, event.value) for event in rest], [("restart", None), ("value", 2), ("end", None)])
+
     async def test_a_frozen_worker_spoils_nothing_when_it_wakes(self) -> None:
         frozen, worker, sent = await self.interrupt(signal.SIGSTOP)
         os.kill(worker, signal.SIGCONT)

@@ -89,6 +89,19 @@ class Routes(WithNodes):
         await client.call(ENQUEUE)
         self.assertEqual((len(new.of(wire.Delete)), other.of(wire.Delete)), (1, []))
 
+    async def test_a_new_client_starts_where_another_has_found_the_cluster(self) -> None:
+        old, new = await self.node("node1", 1), await self.node("node2", 2)
+        lists(old, "node1", node1=(old.address, 1), node2=(new.address, 2))
+        lists(new, "node2", node2=(new.address, 2))
+        first = await self.client(old)
+        await old.stop()
+        await first.routes.configured[0].close(0)
+        await first._ask_for_leaders()
+        second = await self.client(old, cache_any=True)
+        await second.call(ENQUEUE)
+        await second.call(DELETE)
+        self.assertEqual((len(new.of(wire.Enqueue)), len(new.of(wire.Delete))), (1, 1))
+
     async def test_a_load_balancer_gets_a_new_connection_if_its_node_has_no_leader(self) -> None:
         def only_the_second(asked: Asked) -> object:
             if asked.connection == 1:

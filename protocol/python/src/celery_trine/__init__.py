@@ -7,8 +7,10 @@ application on another broker does not import the client.
 
 from __future__ import annotations
 
+import functools
 import importlib
 import sys
+from contextlib import nullcontext
 from typing import Any
 
 from kombu.transport import TRANSPORT_ALIASES
@@ -42,6 +44,27 @@ def name_reply_queues() -> None:
     base.oid_from = id_of
 
 
+@functools.cache
+def batch_groups() -> None:
+    """Lets the transport know where a group begins and ends, which Celery tells no broker.
+
+    `trine.celery` could not do this in time: a program's first group may be what imports it.
+    """
+    from celery.canvas import group  # type: ignore[import-untyped]
+
+    apply_tasks = group._apply_tasks  # noqa: SLF001 - every group, chord and `chunks` is sent by this generator
+
+    @functools.wraps(apply_tasks)
+    def apply_together(self: Any, tasks: Any, producer: Any = None, app: Any = None, *args: Any, **options: Any) -> Any:
+        with (app or self.app).producer_or_acquire(producer) as acquired:
+            transport = getattr(acquired.connection, "transport", None)
+            is_trine = getattr(transport, "driver_type", None) == "trine"
+            with transport.sending_group(acquired) if transport and is_trine else nullcontext(acquired) as used:
+                yield from apply_tasks(self, tasks, used, app, *args, **options)
+
+    group._apply_tasks = apply_together  # noqa: SLF001
+
+
 def _import_if_used(sender: Any, instance: Any = None, **_: object) -> None:
     """`trine.celery` has to see beat, a worker or its pool's process start, and Celery would import a backend only afterwards."""
     app = instance.app if instance else sender
@@ -59,6 +82,7 @@ class _ImportWatch:
     def find_spec(self, fullname: str, path: object = None, target: object = None) -> None:
         if fullname == "celery.fixups":  # The first `Celery()` imports this.
             name_reply_queues()
+            batch_groups()
         elif fullname in ("celery.worker.state", "celery.apps.beat"):
             from celery import signals  # type: ignore[import-untyped]
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import logging
 import os
 import re
 import socket
@@ -23,6 +24,7 @@ from ._client.connection import Request
 from ._client.requests import wait_ms_of
 from ._client.saved import secret
 from ._client.tls import Tls
+from ._client.url import locate
 from ._leases.conditions import LEFT_OUT, check_conditions
 from ._leases.hold import Duration, ms
 from ._leases.scope import Scope, Scoped, scope_of
@@ -51,8 +53,7 @@ Middleware = Callable[[Any, str], Generator[None, Any, None]]
 DeadHook = Callable[[Any, str, BaseException], object]
 
 PORT = 4101
-# The addresses that `trine up` uses.
-ENDPOINTS = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103"
+LOG = logging.getLogger("trine")
 
 
 class Decorator(Protocol):
@@ -176,7 +177,7 @@ class Trine(Scoped[None]):
         - An exception.
         - A result whose computation began before an invalidation, since it may be stale.
         - A result that was computed in a transaction of Django that has written, since that may roll back.
-        - A result that is larger than 1 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
+        - A result that is larger than 64 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
           logger warns.
         """
         if not isinstance(key, str):
@@ -529,6 +530,8 @@ def addresses(endpoints: str | Iterable[str]) -> list[str]:
     """The addresses in a list, or in a text with commas, each with a port."""
     listed = endpoints.split(",") if isinstance(endpoints, str) else endpoints
     found = [_with_port(address.strip()) for address in listed if address.strip()]
+    if any("://" in address for address in found):
+        raise ValueError("this takes addresses such as node1:4101,node2:4101: give a URL to `trine.connect`, or in the variable TRINE_ENDPOINTS")
     if not found:
         raise ValueError("no endpoint is given")
     return found
@@ -554,8 +557,8 @@ def connect(
 ) -> Trine:
     """A cluster. It connects when it is first used, so this needs no event loop.
 
-    endpoints: `HOST:PORT` of the nodes, as a list or with commas; the port may be left out. Otherwise the variable TRINE_ENDPOINTS, or those of
-        `trine up`. Cache requests go to the first, and to another one while that fails.
+    endpoints: A URL such as `trine://:TOKEN@node1/node2/node3`, or `HOST:PORT` of the nodes, as a list or with commas; the port may be left
+        out. Otherwise the variable TRINE_ENDPOINTS, or those of `trine up`. Cache requests go to the first, and to another one while that fails.
     credentials: A token, or the secret that the nodes require; otherwise the variable TRINE_CREDENTIALS.
     credentials_file: A file with them; otherwise the variable TRINE_CREDENTIALS_FILE.
     tls_dir: Connects with TLS. File or directory with this client's certificate and the cluster's CA, or with the CA alone; otherwise
@@ -567,6 +570,9 @@ def connect(
     near_bytes: The most memory for the client-side cache; 0 turns it off.
     program: Tells the schedules of this program from those of others, so that a deploy moves them at once; by default the top-level package
         of each task.
+
+    The arguments take precedence over the URL, and that over the variables. A URL's prefix and number are for the adapters that take
+    a URL. This client uses names as they are written, and the logger `trine` warns if the URL has either.
 
     The files of `tls_dir` are read again for each new connection, so a renewed certificate needs no restart. An unusable file raises
     `ValueError`, a certificate that is refused raises `Unauthenticated`, and a port without TLS raises `BadFrame`.
@@ -583,11 +589,15 @@ def connect(
     """
     if near_bytes < 0:
         raise ValueError(f"near_bytes is {near_bytes}, at least 0 is needed")
-    certificates = tls_dir or os.environ.get("TRINE_TLS_DIR")
+    url = locate(endpoints)
+    if url.prefix or url.number:
+        LOG.warning("a URL's prefix and number apply only to an adapter that gets the URL itself: this client uses names as you write them")
+    access = url.connect_options(credentials=credentials, credentials_file=credentials_file, tls_dir=tls_dir)
+    certificates = access["tls_dir"] or os.environ.get("TRINE_TLS_DIR")
     settings = Settings(
-        addresses(endpoints or os.environ.get("TRINE_ENDPOINTS") or ENDPOINTS),
+        addresses(url.endpoints),
         name or f"{socket.gethostname()}-{os.getpid()}",
-        secret(credentials, credentials_file),
+        secret(access["credentials"], access["credentials_file"]),
         ms(deadline) / 1000,
         ms(session_timeout) / 1000,
         cache_any,

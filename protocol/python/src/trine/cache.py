@@ -3,6 +3,8 @@
 Two helpers of `trine._cache.ephemeral` appear in most writes, and matter only for keys that this client holds with `ephemeral`: `own_grant` keeps
 such a key tied to its lock, and `on_purpose` keeps the client's own write from being reported as a loss. Methods that end in `_here` serve
 `trine.sync`.
+
+A value above the cluster's size limit is stored in parts: see `trine._cache.large`. So each read ends with `whole`, and each write with `tidy`.
 """
 
 from __future__ import annotations
@@ -13,16 +15,20 @@ import logging
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from . import wire
 from ._cache.batches import KeyWrite, write_all, write_each
 from ._cache.ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
 from ._cache.fill import FillLease
-from ._cache.reads import read_each
+from ._cache.large import check_limit, follow_ttl, in_parts, prepare_ttl, tidy
+from ._cache.reads import read_each, whole
+from ._cache.references import is_internal, keys_of, needs_parts
 from ._cache.uncommitted_rows import coroutine_sees_uncommitted_rows, sees_uncommitted_rows
 from ._client.client import Caller
+from ._client.repeating import repeated
 from ._client.routes import Backoff
 from ._leases.conditions import LEFT_OUT, check_conditions
 from ._leases.hold import Duration, ms
@@ -30,7 +36,6 @@ from .errors import (
     ConditionFailed,
     DeadlineExceeded,
     NotDone,
-    OutcomeUnknown,
     Overloaded,
     Refused,
     TrineError,
@@ -44,7 +49,7 @@ from .writes import condition
 if TYPE_CHECKING:
     from .jobs import Job
 
-A = TypeVar("A")
+__all__ = ["Cache", "Change", "Fill", "Wait", "repeated"]
 
 # How long the first request for a change waits, and each later one. The node keeps a request whose caller is cancelled.
 FIRST_WATCH_S, WATCH_S = 1.0, 10.0
@@ -59,7 +64,7 @@ Wait: TypeAlias = Callable[[Awaitable[Any]], Any]
 
 
 class Cache:
-    """Bytes and texts are stored as they are, everything else as JSON. What is read are bytes."""
+    """Bytes and texts are stored as they are, everything else as JSON. What is read are bytes. A value may have 64 MiB."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -70,12 +75,17 @@ class Cache:
 
     async def read(self, key: str) -> wire.Got:
         """The value with its version and content type."""
-        return await self._caller.call(wire.Get(key))
+        return await whole(self._caller, key, await self._caller.call(wire.Get(key)))
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, bytes]:
         """The values of the keys that exist."""
         keys = list(keys)
-        return {key: got.value for key, got in zip(keys, await read_each(self._caller, keys)) if got.value is not None}
+        values = {}
+        for key, got in zip(keys, await read_each(self._caller, keys)):
+            value = (await whole(self._caller, key, got)).value if keys_of(got.value) else got.value
+            if value is not None:
+                values[key] = value
+        return values
 
     async def set(
         self,
@@ -116,7 +126,33 @@ class Cache:
         if evictable and if_delivery:
             raise ValueError("a write with `if_delivery` cannot be `evictable`: leave one of them out")
         put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through, content_type, 0, if_token_of(if_token))
-        if grant := if_token_of(ends_with) or own_grant(self._caller, put):
+        grant = if_token_of(ends_with) or own_grant(self._caller, put)
+        return await self._put(put, grant, if_delivery, evictable=evictable, keep_ttl=keep_ttl, write_back=write_back)
+
+    async def _put(
+        self,
+        put: wire.Put,
+        grant: wire.IfToken | None,
+        if_delivery: Job | None = None,
+        *,
+        evictable: bool = False,
+        keep_ttl: bool = False,
+        write_back: bool = False,
+    ) -> wire.Version:
+        """Writes a value of any size. With a grant, the key ends with that."""
+        if not needs_parts(put.value):
+            version = await self._put_stored(put, grant, if_delivery, evictable, keep_ttl, write_back)
+            await tidy(self._caller, (put.key,))
+            return version
+        check_limit(put.value)
+        async with in_parts(self._caller, put, evictable=evictable and not grant, keep_ttl=keep_ttl) as reference:
+            # If a write-back were lost, the old reference would come back without its parts.
+            return await self._put_stored(reference._replace(through=True), grant, if_delivery, evictable, keep_ttl, write_back=False)
+
+    async def _put_stored(
+        self, put: wire.Put, grant: wire.IfToken | None, if_delivery: Job | None, evictable: bool, keep_ttl: bool, write_back: bool
+    ) -> wire.Version:
+        if grant:
             return await self._put_ephemeral(put, grant, if_delivery)
         with on_purpose(self._caller, [put]):
             if evictable:
@@ -185,17 +221,9 @@ class Cache:
         only_if = "Absent" if got.value is None else condition(got.version)
         put = wire.Put(key, value, only_if, ttl_ms or 0, content_type=got.content_type, if_token=if_token_of(if_token))
         with suppress(ConditionFailed):
-            await self._replace(put, job, keep_ttl=ttl_ms is None and got.value is not None)
+            await self._put(put, own_grant(self._caller, put), job, keep_ttl=ttl_ms is None and got.value is not None)
             return True
         return False
-
-    async def _replace(self, put: wire.Put, if_delivery: Job | None, *, keep_ttl: bool) -> None:
-        """The conditional write of an update."""
-        if grant := own_grant(self._caller, put):
-            await self._put_ephemeral(put, grant, if_delivery)
-            return
-        with on_purpose(self._caller, [put]):
-            await self._write(put, if_delivery, keep_ttl=keep_ttl)
 
     def ephemeral(self, key: str, value: object, *, lease: Duration = 10.0, wait: Duration | None = None) -> Lock:
         """A key that exists while the body of `async with` runs, and a moment longer. The body holds the lock `{key}`, or `key` if that has a tag.
@@ -215,13 +243,21 @@ class Cache:
         has_tag = placement_key("key", key) != key
         lock = key if has_tag else f"{{{key}}}"
         data = to_bytes(value)
+        check_limit(data)
+
+        async def send(put: wire.PutEphemeral) -> None:
+            if not needs_parts(data):
+                await self._caller.call(put, anywhere=True)
+                return
+            async with in_parts(self._caller, wire.Put(key, data)) as reference:
+                await self._caller.call(put._replace(value=reference.value), anywhere=True)
 
         async def write(held: Held) -> None:
             put = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token))
             hold = held.grant.hold
-            await repeated(lambda: self._caller.call(put, anywhere=True), self._caller.deadline_s)
+            await repeated(partial(send, put), self._caller.deadline_s)
             own = held.grant.key = EphemeralKey(self._caller, key, put.ends_with, hold)
-            hold.watch = lambda: own.watch(lambda seen: self.changed(key, seen, wait=CHECK_S))
+            hold.watch = lambda: own.watch(lambda seen: self._stored_change(key, seen, time.monotonic() + CHECK_S))
             hold.after_loss = own.lock_lost
 
         wait_ms = wire.WAIT_MS_FOREVER if wait is None else ms(wait)
@@ -252,6 +288,7 @@ class Cache:
         return await self._set_ttl(wire.SetTtl(key, 0, only_if or None, if_token_of(if_token)))
 
     async def _set_ttl(self, request: wire.SetTtl) -> bool:
+        has_parts = await prepare_ttl(self._caller, request.key, request.ttl_ms)
         try:
             with on_purpose(self._caller, [request]):
                 await self._caller.call(request)
@@ -259,6 +296,8 @@ class Cache:
             if request.if_version is not None:
                 raise
             return False
+        if has_parts:
+            await follow_ttl(self._caller, request.key)
         return True
 
     async def changed(self, key: str, seen: wire.Got | wire.Version | None, *, wait: Duration | None = None) -> wire.Got | None:
@@ -270,6 +309,19 @@ class Cache:
         if isinstance(seen, wire.Got):
             seen = None if seen.value is None else seen.version
         until = math.inf if wait is None else time.monotonic() + ms(wait) / 1000
+        stored = await self._stored_change(key, seen, until)
+        while stored:
+            complete = partial(whole, self._caller, key, stored, anywhere=True)
+            got = await repeated(complete, until - time.monotonic(), (NotDone, Unknown))
+            if got.value is not None or seen is not None:
+                return got
+            # A large value has lost a part, so for the caller the key is still missing.
+            stored = await self._stored_change(key, stored.version, until)
+            if stored and stored.value is None:
+                stored = await self._stored_change(key, None, until)
+        return None
+
+    async def _stored_change(self, key: str, seen: wire.Version | None, until: float) -> wire.Got | None:
         backoff = Backoff()
         longest_s = FIRST_WATCH_S
         while True:
@@ -307,7 +359,7 @@ class Cache:
             else:
                 if watched.state != state:
                     state = watched.state
-                    yield list(watched.keys)
+                    yield [key for key in watched.keys if not is_internal(key)]
             await asyncio.sleep(LISTING_S)
 
     async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0, atomic: bool = False, evictable: bool = False) -> None:
@@ -318,18 +370,31 @@ class Cache:
         """
         puts = [wire.Put(key, to_bytes(value), ttl_ms=ms(ttl)) for key, value in values.items()]
         if atomic:
-            await self._write_many([under_own_grant(self._caller, put) for put in puts], atomic, evictable)
+            for put in puts:
+                check_limit(put.value)
+            async with AsyncExitStack() as stack:
+                staged = partial(in_parts, self._caller, evictable=evictable)
+                stored = [await stack.enter_async_context(staged(put)) if needs_parts(put.value) else put for put in puts]
+                await self._write_many([under_own_grant(self._caller, put) for put in stored], atomic, evictable)
             return
         # Unlike a batch, a write of its own makes the key ephemeral also if it is gone.
         grants = [(put, own_grant(self._caller, put)) for put in puts]
-        await self._write_many([put for put, grant in grants if not grant], atomic, evictable)
-        for put, grant in grants:
-            if grant:
-                await self._put_ephemeral(put, grant)
+        batch = [put for put, grant in grants if not (grant or needs_parts(put.value))]
+        writes: list[Callable[[], Awaitable[object]]] = [partial(self._write_many, batch, atomic, evictable)]
+        writes += [partial(self._put, put, grant, evictable=evictable) for put, grant in grants if grant or needs_parts(put.value)]
+        refusals = []
+        for write in writes:
+            try:
+                await write()
+            except Refused as refusal:
+                refusals.append(refusal)
+        if refusals:
+            raise refusals[0]
 
     async def _write_many(self, writes: Sequence[KeyWrite], atomic: bool, evictable: bool = False) -> None:
         with on_purpose(self._caller, writes):
             await (write_all if atomic else write_each)(self._caller, writes, evictable=evictable)
+        await tidy(self._caller, [write.key for write in writes])
 
     async def add(
         self,
@@ -368,6 +433,7 @@ class Cache:
         delete = wire.Delete(key, condition(only_if), through=False, if_token=if_token_of(if_token))
         with on_purpose(self._caller, [delete]):
             await self._write(delete, if_delivery, write_back=write_back)
+        await tidy(self._caller, (key,))
 
     async def _write(
         self, write: wire.Put | wire.Add | wire.Delete, if_delivery: Job | None, *, write_back: bool = False, keep_ttl: bool = False
@@ -388,13 +454,15 @@ class Cache:
         await self._write_many([wire.Delete(key, through=True) for key in dict.fromkeys(keys)], atomic)
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some.
+        """Deletes all keys that begin so, and ends their fills. Goes on while each request deletes some. Returns their number, in which
+        each part of a value above 1 MiB counts too.
 
         prefix: Not a pattern: `*` stands for itself.
 
         If a prefix that ends in `*` matches no key, the `trine.cache` logger warns.
         """
         deleted = await self._delete_prefix(prefix)
+        await tidy(self._caller, [key for key in list(self._caller.ledger.references) if key.startswith(prefix)] or [prefix])
         if not deleted and prefix.endswith("*"):
             LOG.warning("no key begins with '%s': `delete_prefix` takes a prefix and not a pattern, so leave out the `*`", prefix)
         return deleted
@@ -421,7 +489,8 @@ class Cache:
             while more:
                 keys, more = await self._caller.call(wire.ListKeys(group, prefix, after))
                 for key in keys:
-                    yield key
+                    if not is_internal(key):
+                        yield key
                     after = key
 
     async def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration = 0, lease: Duration = 30.0, evictable: bool = False) -> bytes:
@@ -454,16 +523,3 @@ class Cache:
             if not sees_uncommitted_rows():
                 wait(filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable))
             return value
-
-
-async def repeated(write: Callable[[], Awaitable[A]], within_s: float, errors: tuple[type[TrineError], ...] = (OutcomeUnknown,)) -> A:
-    """Repeats a write that does no harm twice: by default, if its node dies or falls silent before the answer."""
-    until = time.monotonic() + within_s
-    backoff = Backoff()
-    while True:
-        try:
-            return await write()
-        except errors:
-            if time.monotonic() >= until:
-                raise
-        await asyncio.sleep(backoff.next())

@@ -26,12 +26,14 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast
 from . import wire
 from ._cache.cached_keys import CallKeys, identity_of
 from ._cache.fill import FillLease, Warnings
+from ._cache.large import tidy
+from ._cache.parts import BYTES_MAX
 from ._cache.uncommitted_rows import coroutine_sees_uncommitted_rows, sees_uncommitted_rows
 from ._client.client import Caller
+from ._client.repeating import repeated
 from ._leases.guards import unguarded
 from ._leases.hold import Duration, ms
 from ._runtime.portal import PORTAL
-from .cache import repeated
 from .errors import ConditionFailed, NotDone, Refused, Unknown
 from .near import HITS_PER_TURN, Near
 from .tasks import name_of
@@ -44,6 +46,8 @@ R = TypeVar("R")
 
 MISS: Any = object()
 FUNCTION_MARK = "; function="
+# A result is stored as JSON, in which bytes take a third more room.
+STORED_BYTES_MAX = BYTES_MAX * 3 // 2
 
 
 class Cached(Generic[P, R]):
@@ -118,6 +122,7 @@ class Cached(Generic[P, R]):
         delete = wire.Delete(key, only_if, through=True)
         with unguarded(), suppress(ConditionFailed):
             await repeated(lambda: caller.call(delete, anywhere=True), caller.deadline_s)
+            await tidy(caller, [key])
 
     async def _in_loop(self, key: str, run: Callable[[], Awaitable[object]]) -> Any:
         got = self._reader.hit(key)
@@ -203,7 +208,7 @@ class Cached(Generic[P, R]):
         if stored is not None:
             put = wire.Put(key, stored, ttl_ms=self._ttl_ms, through=True, content_type=self._content_type)
             try:
-                await filling.store(put, evictable=True)
+                await filling.store(put, evictable=True, bytes_max=STORED_BYTES_MAX)
             except Refused as error:
                 self._warnings.not_stored(error)
 

@@ -105,7 +105,7 @@ class Ring:
 
 @lru_cache(maxsize=1024)
 def tag_of(queue: str, groups: int) -> str:
-    """A tag, with its braces, of the group of a queue. Programs find each other's bookmarks and results by it, so it must never change."""
+    """A tag, with its braces, of the group of a queue. Programs find each other's results by it, so it must never change."""
     key = placement_key("queue", queue)
     number = partition(queue)[1]
     if number == 0 and "}" not in key:

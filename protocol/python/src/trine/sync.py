@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, overload
 
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
 from ._client.connection import Request
@@ -24,8 +24,8 @@ from ._runtime.portal import bare
 from ._runtime.twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .cache import Change, Fill
 from .commit import Pending
-from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
-from .jobs.steps import Parallel, Step
+from .jobs import JobEvent, JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Outcome, Prepared, Sent, Settings, Which
+from .jobs.steps import Map, Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
@@ -48,7 +48,7 @@ R = TypeVar("R")
 
 
 class Cache(Twin):
-    """Bytes and texts are stored as they are, everything else as JSON. What is read are bytes."""
+    """Bytes and texts are stored as they are, everything else as JSON. What is read are bytes. A value may have 64 MiB."""
 
     def get(self, key: str) -> bytes | None:
         """The value, or None. As new as the last write that was answered, on any node."""
@@ -190,7 +190,8 @@ class Cache(Twin):
         self._wait(self._it.delete_many(listed(keys), atomic=atomic))
 
     def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some.
+        """Deletes all keys that begin so, and ends their fills. Goes on while each request deletes some. Returns their number, in which
+        each part of a value above 1 MiB counts too.
 
         prefix: Not a pattern: `*` stands for itself.
 
@@ -463,13 +464,38 @@ class Job(ScopedTwin):
         answer: Any = self._wait(self._it.bookmark(default))
         return answer
 
-    def save(self, bookmark: object, *, keep: Duration=604800) -> None:
+    def save(self, bookmark: object, *, keep: Duration=0) -> None:
         """Stores how far the work has come, on a majority of the nodes. Raises `Lost` if the job is another's by now.
         Nothing is stored after another worker has got the job.
 
-        keep: The bookmark is deleted after the acknowledgement, or after this time, by default a week; 0 for no limit.
+        If this attempt has read `bookmark`, the next one will go on from here too. So the events that were emitted so far are stored first, and
+        no `restart` voids them.
+
+        keep: The bookmark is deleted with the job, or after this time; 0 for no limit.
         """
         self._wait(self._it.save(bookmark, keep=keep))
+
+    def emit(self, value: object) -> None:
+        """Appends a value to the job's stream, which `Task.events` follows. It is written as JSON, like the result of a step, and may have
+        1 MiB. Raises `Lost` if the job is another's by now.
+
+        The call returns before the event is stored, unless 4,096 events or 4 MiB are waiting. The events are stored before the next step,
+        and before the job ends. If the cluster refuses them, the attempt fails.
+
+        A replay does not repeat the events of earlier runs. If a step's function runs again, readers get a `restart` for its events.
+        """
+        self._it._steps.emit_here(self._portal.wait, value)  # noqa: SLF001
+
+    def patched(self, name: str) -> bool:
+        """Whether this job takes the new way at a change of its task. It is False for a job that had gone beyond this point before the
+        change was deployed, and otherwise True. The answer is stored as a step, so it is the same in every run and in each round of a loop.
+
+        Ask before the branches of `gather` or `first` begin. A branch may only ask again.
+
+        Keep the old way in the task until the jobs that need it have ended.
+        """
+        answer: bool = self._it._steps.patched_here(self._portal.wait, name)  # noqa: SLF001
+        return answer
 
     @overload
     def step(self, name: str | Step, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A:
@@ -520,16 +546,57 @@ class Job(ScopedTwin):
 
     def sleep(self, name: str, time: Duration) -> None:
         """A step that waits for this time, and holds no worker. The task then runs again from its start, and skips its stored steps."""
-        self._wait(self._it.sleep(name, time))
+        self._it._steps.wait_here(self._portal.wait, 'Sleep', name, lambda: self._it.sleep(name, time))  # noqa: SLF001
 
     def wait(self, name: str, timeout: Duration | None=None) -> Any:
         """A step that waits like `sleep`, for the signal with this name. Returns the signal's value, or raises `TimeoutError`."""
-        answer: Any = self._wait(self._it.wait(name, timeout))
+        answer: Any = self._it._steps.wait_here(self._portal.wait, 'Wait', name, lambda: self._it.wait(name, timeout))  # noqa: SLF001
         return answer
 
-    def call(self, name: str, called: Prepared) -> Any:
-        """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none."""
-        answer: Any = self._wait(self._it.call(name, called))
+    def call(self, name: str, called: Prepared, *, detached: bool=False) -> Any:
+        """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none.
+
+        A worker waits up to a second for the result before it suspends the job. The task's timeout starts again in either case.
+
+        The called job gets this job's tenant and priority, unless it has its own.
+
+        detached: The called job goes on if this one is cancelled or purged. Otherwise that cancels it too.
+        """
+        answer: Any = self._it._steps.call_here(self._portal.wait, name, called, detached)  # noqa: SLF001
+        return answer
+
+    @overload
+    def map(
+        self, name: str, task: Task[Any, Any, Coroutine[Any, Any, A]], items: Iterable[Any], *, at_once: int | None=None, detached: bool=False
+    ) -> list[Outcome[A]]:
+        ...
+
+    @overload
+    def map(
+        self, name: str, task: Task[Any, Any, A], items: Iterable[Any], *, at_once: int | None=None, detached: bool=False
+    ) -> list[Outcome[A]]:
+        ...
+
+    @overload
+    def map(
+        self, name: str, task: Sender[Any], items: Iterable[Any], *, at_once: int | None=None, detached: bool=False
+    ) -> list[Outcome[Any]]:
+        ...
+
+    def map(
+        self, name: str, task: Task[Any, Any, Any] | Sender[Any], items: Iterable[Any], *, at_once: int | None=None, detached: bool=False
+    ) -> list[Outcome[Any]]:
+        """A step that runs a task once for each item, waits like `sleep`, and returns the outcomes in the order of the items. A job that is
+        dead or cancelled has an `Outcome` with its error.
+
+        The jobs get this job's tenant and priority, unless they have their own. The task's unique key does not apply.
+
+        task: A task of any queue, or `task.options(...)`.
+        items: Up to 100,000. Each is the task's one argument. They have to be the same in every run, so compute them in a step if they may change.
+        at_once: At most so many of the jobs run at a time.
+        detached: The jobs go on if this one is cancelled or purged. Otherwise that cancels them too.
+        """
+        answer: list[Outcome[Any]] = Map(self._it._steps, name, task, items, at_once, detached).take_here(self._portal.wait)  # noqa: SLF001
         return answer
 
     def gather(self, *branches: Awaitable[Any] | Callable[[], Any], return_exceptions: bool=False) -> list[Any]:
@@ -551,9 +618,20 @@ class Job(ScopedTwin):
         answer: list[Member] = self._wait(self._it.members())
         return answer
 
-    def results(self) -> list[Any]:
-        """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none."""
-        answer: list[Any] = self._wait(self._it.results())
+    @overload
+    def results(self, *, keep_places: Literal[False]=False) -> list[Any]:
+        ...
+
+    @overload
+    def results(self, *, keep_places: Literal[True]) -> list[Outcome[Any]]:
+        ...
+
+    def results(self, *, keep_places: bool=False) -> list[Any]:
+        """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none.
+
+        keep_places: Returns an `Outcome` for each member, in which one that is not done has its error.
+        """
+        answer: list[Any] = self._wait(self._it.results(keep_places=keep_places))
         return answer
 
     def ack(
@@ -648,7 +726,7 @@ class Queue(Twin):
         return answer
 
     def join(
-        self, body: object, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, keep: Duration | None=None, **options: Unpack[JobOptions]
+        self, body: object, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', detached: bool=False, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, keep: Duration | None=None, **options: Unpack[JobOptions]
     ) -> Sent:
         """Sends the members, and a follow-up that is delivered once they have finished. With `unique`, a sender that died can call this again.
         Raises `NoSuchJob` if the follow-up leaves its queue before all members are stored.
@@ -656,8 +734,11 @@ class Queue(Twin):
         members: What `prepare` returned, of this queue or of one with its `{tag}`.
         on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
         on_cancelled: The same for a member that is cancelled, purged or dropped, without `"wait"`.
+        detached: The members go on if the follow-up is cancelled or purged. Otherwise that cancels them.
+
+        A member gets the follow-up's tenant and priority, unless it has its own.
         """
-        answer: Sent = self._wait(self._it.join(encoded(body), listed(members), on_dead=on_dead, on_cancelled=on_cancelled, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
+        answer: Sent = self._wait(self._it.join(encoded(body), listed(members), on_dead=on_dead, on_cancelled=on_cancelled, detached=detached, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
         return answer
 
     def result(self, sent: Which, *, timeout: Duration | None=30.0) -> Any:
@@ -676,6 +757,16 @@ class Queue(Twin):
         answer: Any = self._wait(self._it.progress(sent))
         return answer
 
+    def events(self, sent: Which, after: int=0) -> Iterator[JobEvent]:
+        """Follows what a job emits, until an event of the kind `"end"` tells how it has ended. It waits for a job that has not begun, and
+        goes on through failovers and outages. The stream stays for the job's `keep`, and for at least ten minutes after its end.
+
+        sent: As for `result`.
+        after: The offset of the last event that you have; 0 to read from the start.
+        """
+        answer: Iterator[JobEvent] = self._iterate(self._it.events(sent, after))
+        return answer
+
     def state(self, sent: Which) -> JobStatus:
         """Where a job is and why, with its progress. `sent` is as for `result`."""
         answer: JobStatus = self._wait(self._it.state(sent))
@@ -684,6 +775,8 @@ class Queue(Twin):
     def cancel(self, sent: Which) -> bool:
         """Removes a job, also one that has moved to another queue. Its worker is told, and its late writes are refused. Returns False if the
         job has ended in another way, or is unknown.
+
+        The jobs that it has called or mapped, and its members, are cancelled with it at any depth, unless they are `detached`.
         """
         answer: bool = self._wait(self._it.cancel(sent))
         return answer
@@ -877,7 +970,9 @@ class Task(Twin, Generic[C, P, R]):
         answer: Prepared = self._wrap(self._it.prepare(*args, **kwargs))
         return answer
 
-    def after(self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail') -> Sender[P]:
+    def after(
+        self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', detached: bool=False
+    ) -> Sender[P]:
         """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`.
 
         A member has a result only if its task has `keep`. So that it outlasts slower members, the result is kept for 30 days, or for `keep`
@@ -885,7 +980,7 @@ class Task(Twin, Generic[C, P, R]):
 
         A member cannot have a unique key. If its task sets one, clear it with `page.options(unique="").prepare(number)`.
         """
-        answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled))
+        answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled, detached=detached))
         return answer
 
     def unique_key(self, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -913,21 +1008,34 @@ class Task(Twin, Generic[C, P, R]):
         return answer
 
     @overload
-    def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job) -> list[A]:
+    def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job, *, keep_places: Literal[False]=False) -> list[A]:
         ...
 
     @overload
-    def results(self, follow_up: Job) -> list[R]:
+    def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job, *, keep_places: Literal[True]) -> list[Outcome[A]]:
         ...
 
-    def results(self, follow_up: Job) -> list[Any]:
+    @overload
+    def results(self, follow_up: Job, *, keep_places: Literal[False]=False) -> list[R]:
+        ...
+
+    @overload
+    def results(self, follow_up: Job, *, keep_places: Literal[True]) -> list[Outcome[R]]:
+        ...
+
+    def results(self, follow_up: Job, *, keep_places: bool=False) -> list[Any]:
         """`Job.results` with the return type of this task, for a join whose members are all calls of it. The task needs `keep`."""
-        answer: list[Any] = self._it._results_here(self._portal.wait, bare(follow_up))  # noqa: SLF001
+        answer: list[Any] = self._it._results_here(self._portal.wait, bare(follow_up), keep_places=keep_places)  # noqa: SLF001
         return answer
 
     def progress(self, sent: Which) -> Any:
         """The bookmark of a job; None before the first `save`, and when the job is done."""
         answer: Any = self._wait(self._it.progress(sent))
+        return answer
+
+    def events(self, sent: Which, after: int=0) -> Iterator[JobEvent]:
+        """Follows what a job emits until it has ended, like `Queue.events`."""
+        answer: Iterator[JobEvent] = self._iterate(self._it.events(sent, after))
         return answer
 
     def state(self, sent: Which) -> JobStatus:
@@ -964,7 +1072,7 @@ class Task(Twin, Generic[C, P, R]):
 
     def call(self, job: Job, name: str, /, *args: Any, **kwargs: Any) -> Any:
         """Runs this task as the step `name` of another job, and returns its result, like `Job.call`."""
-        answer: Any = self._wait(bare(job).call(name, self._it.prepare(*args, **kwargs)))
+        answer: Any = self._wrap(job).call(name, self._it.prepare(*args, **kwargs))
         return answer
 
 
@@ -986,9 +1094,11 @@ class Sender(Twin, Generic[P]):
         answer: Prepared = self._wrap(self._it.prepare(*args, **kwargs))
         return answer
 
-    def after(self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail') -> Sender[P]:
+    def after(
+        self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', detached: bool=False
+    ) -> Sender[P]:
         """A follow-up with these options, like `Task.after`."""
-        answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled))
+        answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled, detached=detached))
         return answer
 
 
@@ -1245,7 +1355,7 @@ class Trine(ScopedTwin):
         - An exception.
         - A result whose computation began before an invalidation, since it may be stale.
         - A result that was computed in a transaction of Django that has written, since that may roll back.
-        - A result that is larger than 1 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
+        - A result that is larger than 64 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
           logger warns.
         """
         answer: Callable[[Callable[P, R]], Cached[P, R]] = self._wrap(self._it.cached(key, ttl=ttl, lease=lease, ignore=ignore))
@@ -1475,8 +1585,8 @@ def connect(
 ) -> Trine:
     """A cluster. It connects when it is first used, so this needs no event loop.
 
-    endpoints: `HOST:PORT` of the nodes, as a list or with commas; the port may be left out. Otherwise the variable TRINE_ENDPOINTS, or those of
-        `trine up`. Cache requests go to the first, and to another one while that fails.
+    endpoints: A URL such as `trine://:TOKEN@node1/node2/node3`, or `HOST:PORT` of the nodes, as a list or with commas; the port may be left
+        out. Otherwise the variable TRINE_ENDPOINTS, or those of `trine up`. Cache requests go to the first, and to another one while that fails.
     credentials: A token, or the secret that the nodes require; otherwise the variable TRINE_CREDENTIALS.
     credentials_file: A file with them; otherwise the variable TRINE_CREDENTIALS_FILE.
     tls_dir: Connects with TLS. File or directory with this client's certificate and the cluster's CA, or with the CA alone; otherwise
@@ -1488,6 +1598,9 @@ def connect(
     near_bytes: The most memory for the client-side cache; 0 turns it off.
     program: Tells the schedules of this program from those of others, so that a deploy moves them at once; by default the top-level package
         of each task.
+
+    The arguments take precedence over the URL, and that over the variables. A URL's prefix and number are for the adapters that take
+    a URL. This client uses names as they are written, and the logger `trine` warns if the URL has either.
 
     The files of `tls_dir` are read again for each new connection, so a renewed certificate needs no restart. An unusable file raises
     `ValueError`, a certificate that is refused raises `Unauthenticated`, and a port without TLS raises `BadFrame`.

@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, overload
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, ParamSpec, TypeVar, cast, overload
 
 from . import wire
 from ._client.client import Caller
@@ -25,13 +25,14 @@ from ._leases.conditions import LEFT_OUT, check_conditions
 from ._leases.hold import Duration, ms
 from ._runtime.unawaited import must_be_awaited
 from .commit import Binding, CommitSender, arguments_of
-from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Prepared, Queue, Sent, Which, checked
+from .jobs import Job, JobEvent, JobOptions, JobStatus, OnCancelled, OnDead, Outcome, Prepared, Queue, Sent, Which, checked
 from .jobs.batches import Outgoing, send_many
 from .jobs.joins import Join, send_join
 from .jobs.limits import DEFAULTS, Limits, last_fields
-from .jobs.options import check_unique_key
+from .jobs.options import UNIQUE, check_unique_key
 from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
+from .jobs.steps.maps import Target
 from .locks import Held
 from .values import Arguments, Calls, Written, module_of, read_stored, signature_of, write_anyhow
 from .values.key_arguments import Misfit
@@ -208,7 +209,7 @@ class Task(Generic[C, P, R]):
         """A call that is not sent yet: a member for `after`, or the message of a schedule."""
         return self.options().prepare(*args, **kwargs)
 
-    def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail") -> Sender[P]:
+    def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail", detached: bool = False) -> Sender[P]:
         """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`.
 
         A member has a result only if its task has `keep`. So that it outlasts slower members, the result is kept for 30 days, or for `keep`
@@ -216,7 +217,7 @@ class Task(Generic[C, P, R]):
 
         A member cannot have a unique key. If its task sets one, clear it with `page.options(unique="").prepare(number)`.
         """
-        return self.options().after(members, on_dead=on_dead, on_cancelled=on_cancelled)
+        return self.options().after(members, on_dead=on_dead, on_cancelled=on_cancelled, detached=detached)
 
     def unique_key(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """The unique key of the job with these arguments, for `state`, `cancel` and `run_now`."""
@@ -240,19 +241,30 @@ class Task(Generic[C, P, R]):
         return read_stored(await self._queue.result(sent, timeout=timeout), self.definition.calls.result)
 
     @overload
-    async def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job) -> list[A]: ...
+    async def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job, *, keep_places: Literal[False] = False) -> list[A]: ...
 
     @overload
-    async def results(self, follow_up: Job) -> list[R]: ...
+    async def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job, *, keep_places: Literal[True]) -> list[Outcome[A]]: ...
 
-    async def results(self, follow_up: Job) -> list[Any]:
+    @overload
+    async def results(self, follow_up: Job, *, keep_places: Literal[False] = False) -> list[R]: ...
+
+    @overload
+    async def results(self, follow_up: Job, *, keep_places: Literal[True]) -> list[Outcome[R]]: ...
+
+    async def results(self, follow_up: Job, *, keep_places: bool = False) -> list[Any]:
         """`Job.results` with the return type of this task, for a join whose members are all calls of it. The task needs `keep`."""
         self._check_keeps()
-        return [read_stored(value, self.definition.calls.result) for value in await follow_up.results()]
+        return self._read_results(await follow_up.results(keep_places=True) if keep_places else await follow_up.results(), keep_places)
 
     async def progress(self, sent: Which) -> Any:
         """The bookmark of a job; None before the first `save`, and when the job is done."""
         return await self._queue.progress(sent)
+
+    async def events(self, sent: Which, after: int = 0) -> AsyncIterator[JobEvent]:
+        """Follows what a job emits until it has ended, like `Queue.events`."""
+        async for event in self._queue.events(sent, after):
+            yield event
 
     async def state(self, sent: Which) -> JobStatus:
         """Where a job is and why, like `Queue.state`. A job that is done is `"Gone"` unless the task has `keep`."""
@@ -289,9 +301,18 @@ class Task(Generic[C, P, R]):
         self._check_keeps()
         return read_stored(wait(self._queue.result(sent, timeout=timeout)), self.definition.calls.result)
 
-    def _results_here(self, wait: Callable[[Awaitable[Any]], Any], follow_up: Job) -> list[Any]:
+    def _results_here(self, wait: Callable[[Awaitable[Any]], Any], follow_up: Job, *, keep_places: bool) -> list[Any]:
         self._check_keeps()
-        return [read_stored(value, self.definition.calls.result) for value in wait(follow_up.results())]
+        return self._read_results(wait(follow_up.results(keep_places=True) if keep_places else follow_up.results()), keep_places)
+
+    def _read_results(self, stored: list[Any], are_outcomes: bool) -> list[Any]:
+        kind = self.definition.calls.result
+        if are_outcomes:
+            return [outcome if outcome.error else Outcome(read_stored(outcome.value, kind)) for outcome in stored]
+        return [read_stored(value, kind) for value in stored]
+
+    def _as_target(self) -> Target:
+        return self._sender._as_target()  # noqa: SLF001
 
     def _check_keeps(self) -> None:
         if self.settings.keep is None:
@@ -358,10 +379,20 @@ class Sender(Generic[P]):
         body, options = self._message(args, kwargs)
         return Prepared(self._task.settings.queue, body, self._task.settings.keep, options, self._task.calls.result)
 
-    def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail") -> Sender[P]:
+    def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail", detached: bool = False) -> Sender[P]:
         """A follow-up with these options, like `Task.after`."""
-        join = Join.of(self._task.settings.queue, members, on_dead, on_cancelled)
+        join = Join.of(self._task.settings.queue, members, on_dead, on_cancelled, detached)
         return Sender(self._task, self._own, self._if_token, self._if_delivery, join)
+
+    def _as_target(self) -> Target:
+        """What `Job.map` needs of this task. The step sends each item once, so the task's unique key does not apply."""
+        self._check_no_join()
+        if self._if_token or self._if_delivery or self._own.get("unique") or "dedup_id" in self._options:
+            raise ValueError("a job of a map has no unique key, no dedup_id and no condition, because the step sends it once")
+        task = self._task
+        options = cast("JobOptions", {name: value for name, value in self._options.items() if name not in UNIQUE})
+        job = submission(task.settings.queue, b"", task.settings.keep, options)
+        return Target(job, options, lambda item: task.pack((item,), {}, self._ending), task.calls.result)
 
     def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[bytes, JobOptions]:
         body = self._task.pack(args, kwargs, self._ending)

@@ -153,6 +153,10 @@ UNIQUE_KEY_BYTES_MAX = 256
 ENDING_MS_DEFAULT = 3_600_000
 # Members of one join; above it InvalidArgument.
 JOIN_MEMBERS_MAX = 100_000
+# Ends of jobs in one group that wait to be published to one topic; above it, their queues get QueueFull.
+ENDINGS_WAITING_MAX = 100_000
+# Children of a job that one answer lists. It counts all of them.
+CHILDREN_LISTED_MAX = 100
 # How long a join waits for its next missing member if it does not say, in milliseconds.
 JOIN_OPEN_MS_DEFAULT = 60_000
 # Bytes of a step's name, so that its idempotency key fits other systems; above it TooLarge.
@@ -160,12 +164,22 @@ STEP_NAME_BYTES_MAX = 128
 # Bytes of the stored failure of a step; above it TooLarge.
 STEP_ERROR_BYTES_MAX = 4_096
 # Steps of one job; above it TooLarge.
-STEPS_MAX = 1_000
-# Names and values of one job's steps, with 128 bytes for each, so that they move with the largest body; above it
-# TooLarge.
-STEPS_BYTES_MAX = 262_144
+STEPS_MAX = 10_000
+# Names and values of one job's steps, with 128 bytes for each; above it TooLarge. One value may have VALUE_BYTES_MAX.
+STEPS_BYTES_MAX = 67_108_864
 # The values of one job's signals, so that its other steps have room; above it TooLarge.
-SIGNALS_BYTES_MAX = 65_536
+SIGNALS_BYTES_MAX = 16_777_216
+# Steps in one answer, and in the history of a job.
+STEPS_SHOWN_MAX = 1_000
+# Longest time in milliseconds for which a call waits for its result before its job is suspended.
+CALL_WAIT_MS_MAX = 1_000
+# Bytes of the step of an event; above it TooLarge.
+EVENT_STEP_BYTES_MAX = 256
+# Bytes of the events in one job's stream, with 256 for each request. Beyond it the oldest are dropped, and readers are
+# told.
+STREAM_BYTES_MAX = 67_108_864
+# Milliseconds for which a stream stays after the end of its job, unless that asks for longer.
+STREAM_MS_MIN = 600_000
 # Members of a join in one answer to a listing.
 MEMBERS_LISTED_MAX = 1_000
 # Settings in one amendment; above it InvalidArgument.
@@ -270,7 +284,7 @@ BACKUP_IDLE_MS_MAX = 30_000
 MOVES_HOLD_MS = 10_000
 
 # The cases of `Setting` that need a higher feature level than `Amend`.
-NEWER_SETTINGS: dict[str, int] = {"Burst": 4}
+NEWER_SETTINGS: dict[str, int] = {"Burst": 4, "EventsTo": 7, "Events": 7}
 
 # The kinds of frames.
 HELLO = 1
@@ -300,11 +314,14 @@ Ending: TypeAlias = Literal["Released", "Expired", "Forced"]
 Expired: TypeAlias = Literal["Drop", "Bury"]
 Flow: TypeAlias = Literal["Open", "Paused", "Draining"]
 IfQueue: TypeAlias = str | Mapping[str, Any]
+JobEnd: TypeAlias = Literal["Dead", "Cancelled", "Done"]
 JobState: TypeAlias = Literal["Waiting", "Delayed", "Running", "Dead", "Done", "Cancelled", "Replaced", "Removed", "Gone"]
+JobValue: TypeAlias = str | Mapping[str, Any]
 KeyWrite: TypeAlias = str | Mapping[str, Any]
 LeaveStep: TypeAlias = Literal["Measure", "Copy", "GiveUp"]
 LimitBy: TypeAlias = Literal["Queue", "Key", "Tenant"]
 LineState: TypeAlias = Literal["M", "E", "S", "I"]
+Lineage: TypeAlias = str | Mapping[str, Any]
 LockStep: TypeAlias = str | Mapping[str, Any]
 MessageState: TypeAlias = Literal["Ready", "Delayed", "InFlight", "Dead"]
 Mode: TypeAlias = str | Mapping[str, Any]
@@ -1982,6 +1999,19 @@ class MoveTask(NamedTuple):
     cause: str | None = None
 
 
+class EndEvents(NamedTuple):
+    """Publishes a message, exactly once, whenever a job of a queue ends. Its routing key is the state, a dot and the
+    task's name, as in dead.send_mail. Its body is a JSON object with state, queue, partition, id, task_name, tenant,
+    attempts and reason.
+
+    to: A topic or a queue of any group; empty for none.
+    states: The ends that are published, 1 to 3.
+    """
+
+    to: str
+    states: Sequence[JobEnd]
+
+
 class Profile(NamedTuple):
     """The attributes of a declared queue, and where its messages move. The first Amend that sets one of these, or that
     has a condition, gives a queue its profile. A Declare only raises its version.
@@ -1993,6 +2023,7 @@ class Profile(NamedTuple):
     dead_to: The declared queue to which dead messages move; empty if they stay.
     trouble: Why that queue has refused the last dead message; empty if it has not.
     moves: The last MOVES_KEPT_MAX moves of ready messages, newest first.
+    events: Where the ends of its jobs are published; nil if that was never set.
     """
 
     version: int
@@ -2002,6 +2033,7 @@ class Profile(NamedTuple):
     dead_to: str
     trouble: str
     moves: Sequence[MoveTask]
+    events: EndEvents | None = None
 
 
 class QueueShown(NamedTuple):
@@ -2588,6 +2620,17 @@ class JobMoves(NamedTuple):
     earlier: Sequence[JobPlace]
 
 
+class LargeValue(NamedTuple):
+    """A value of a job that is on disk.
+
+    number: Its number in the group.
+    bytes: Its length.
+    """
+
+    number: int
+    bytes: int
+
+
 class StepLine(NamedTuple):
     """One step. Its kind and its name identify it.
 
@@ -2599,6 +2642,8 @@ class StepLine(NamedTuple):
     age_ms: Milliseconds since it has got this state.
     job: The job that it has called.
     unique: The unique key of the job that a call has yet to send.
+    large: Present if value is only the start of the value, because the whole does not fit into the answer. ReadJobValue
+        returns it. An answer to a worker's own request never has this.
     """
 
     name: str
@@ -2609,17 +2654,21 @@ class StepLine(NamedTuple):
     age_ms: int
     job: JobPlace | None
     unique: str = ""
+    large: LargeValue | None = None
 
 
 class JobRun(NamedTuple):
     """What the workers of a job go by.
 
     terms: The terms of its last delivery.
-    steps: Its steps. Their values are empty without ShowJob.as_consumer, and after a wait.
+    steps: Its newest steps, at most STEPS_SHOWN_MAX. Their values are empty without ShowJob.as_consumer, and after a
+        wait.
+    earlier_steps: The number of its steps before those.
     """
 
     terms: DeliveryTerms | None
     steps: Sequence[StepLine]
+    earlier_steps: int | None = None
 
 
 class JobShown(NamedTuple):
@@ -4534,6 +4583,8 @@ class StepEntry(NamedTuple):
     handled: It has failed, and that is final.
     awaited: This delivery waits for it already, so the worker can snooze without taking the step.
     abandoned: The job has gone on without the branch that waited here. In a replay, that branch stops at this step.
+    early: It is a wait whose signal has come before any run has waited for it. A worker that reaches it takes it like a
+        new step, so that later runs can tell how far this one has come.
     """
 
     step: StepLine
@@ -4541,6 +4592,7 @@ class StepEntry(NamedTuple):
     handled: bool
     awaited: bool
     abandoned: bool
+    early: bool = False
 
 
 class StepHistory(NamedTuple):
@@ -4863,6 +4915,7 @@ class JobFilter(NamedTuple):
     schedule: The schedule that has sent them.
     since_ms: They were sent at this time or later, in milliseconds since 1970.
     until_ms: They were sent before this time.
+    lineage: Their parent. Needs feature level 7.
     """
 
     queue: str = ""
@@ -4874,6 +4927,7 @@ class JobFilter(NamedTuple):
     schedule: str = ""
     since_ms: int = 0
     until_ms: int = 0
+    lineage: Lineage | None = None
 
 
 class SearchJobs(NamedTuple):
@@ -4886,7 +4940,7 @@ class SearchJobs(NamedTuple):
     count_max: Maximum number of jobs, 1 to JOBS_FOUND_MAX; 0 means that limit.
     """
 
-    filter: JobFilter = JobFilter("", (), "", "", "", "", "", 0, 0)
+    filter: JobFilter = JobFilter("", (), "", "", "", "", "", 0, 0, None)
     after: str = ""
     count_max: int = 0
 
@@ -4973,6 +5027,7 @@ class JobRecord(NamedTuple):
     recorded: Whether the history has it. Otherwise this is only what its queue knows.
     withheld: The parts that the client may not read: arguments (with the task and the values of steps), result and
         tracebacks.
+    earlier_steps: The number of its steps before steps, which has at most STEPS_SHOWN_MAX.
     """
 
     queue: str
@@ -5002,6 +5057,7 @@ class JobRecord(NamedTuple):
     given_up: bool
     recorded: bool
     withheld: Sequence[str]
+    earlier_steps: int | None = None
 
 
 class JobsFound(NamedTuple):
@@ -5137,6 +5193,493 @@ class Workers(NamedTuple):
 
     workers: Sequence[ListedWorker]
     more: bool
+
+
+class ResumeSteps(NamedTuple):
+    """Prepares a delivery for its steps, and returns a page of them. The delivery waits for those of the page that are
+    not over. Read all pages before the first step.
+
+    queue: Name of the queue.
+    receipt: The delivery.
+    known: If the worker still has the steps that an earlier delivery has read for this queue and id: the version of its
+        first page. The answer then leaves out outcomes that the worker has. Otherwise empty.
+    from_: 0 for the first page, and then next of the page before.
+    """
+
+    queue: str
+    receipt: Receipt
+    known: str = ""
+    from_: int = 0
+
+    def answer(self, raw: object) -> StepsResumed:
+        """Reads the answer to this command."""
+        answer: StepsResumed = READERS[StepsResumed](raw)
+        return answer
+
+
+class StepsResumed(NamedTuple):
+    """Answer to ResumeSteps.
+
+    history: The key, and the steps of this page in the order of their first use, or the time to wait.
+    next: The from of the next page; 0 after the last one.
+    version: Names what a worker has once it has read all pages.
+    aged_ms: If the known steps still count: by how many milliseconds they have aged. A step of these pages replaces the
+        known one of its kind and name. Nil if the worker has to forget the known steps.
+    """
+
+    history: StepHistory
+    next: int
+    version: str
+    aged_ms: int | None
+
+
+class BeginCall(NamedTuple):
+    """The log entry with which a node begins a CallJob. It does what StepAction.Calling does, and then tries to send
+    the job and to note it in the step.
+
+    queue: Name of the caller's queue.
+    receipt: The caller's delivery.
+    name: The step's name.
+    job: The job, with the header trine-caller. Nil if its queue is in another group.
+    may_wait: As in CallJob.may_wait.
+    has_priority: As in CallJob.has_priority.
+    to: The queue of the job. The step keeps it until it has the job, so that a cancel can stop a send that is on its
+        way.
+    is_map: The step is a MapJobs.
+    opened: That map, if it waits for room for its jobs. The step keeps it only to show it.
+    """
+
+    queue: str
+    receipt: Receipt
+    name: str
+    job: Submit | None
+    may_wait: bool
+    has_priority: bool
+    to: str
+    is_map: bool
+    opened: JobPlace | None
+
+    def answer(self, raw: object) -> CallBegun:
+        """Reads the answer to this command."""
+        answer: CallBegun = READERS[CallBegun](raw)
+        return answer
+
+
+class Inherited(NamedTuple):
+    """What a child gets from its parent.
+
+    tenant: The parent's tenant.
+    priority: The parent's priority.
+    """
+
+    tenant: str
+    priority: int
+
+
+class CallBegun(NamedTuple):
+    """Answer to BeginCall.
+
+    step: The step.
+    blocks_key: As in JobSteps.blocks_key.
+    is_sent: This entry has sent the job.
+    wait_ms: How long to wait for the result with ReadJobValue. Unless it is 0, the job that was sent is noted as by
+        StepAction.Sent.
+    inherited: What a job that has yet to be sent gets from the caller.
+    """
+
+    step: StepLine
+    blocks_key: bool
+    is_sent: bool
+    wait_ms: int
+    inherited: Inherited
+
+
+class SaveProgress(NamedTuple):
+    """Saves the progress of the job that a delivery belongs to, in place of the earlier one. It moves with the job, and
+    ends with it.
+
+    queue: Name of the queue.
+    receipt: The delivery.
+    value: The progress, at most VALUE_BYTES_MAX bytes. The packages read it as JSON.
+    keep_ms: Removes it after so many milliseconds of log time, up to TTL_MS_MAX; 0 keeps it for as long as the job.
+    number: Counts the saves of this delivery, from 1. A save that arrives after one with a higher number changes
+        nothing. With 0, it is stored in any case.
+    step: The part of the job that would go on from this progress if it ran again, as in NewEvent.step. No restart voids
+        the events that it has stored so far. Nil if the progress is only for display.
+    """
+
+    queue: str
+    receipt: Receipt
+    value: bytes
+    keep_ms: int = 0
+    number: int = 0
+    step: str | None = None
+
+    def answer(self, raw: object) -> ProgressSaved:
+        """Reads the answer to this command."""
+        answer: ProgressSaved = READERS[ProgressSaved](raw)
+        return answer
+
+
+class ProgressSaved(NamedTuple):
+    """Answer to SaveProgress."""
+
+
+class NewEvent(NamedTuple):
+    """An event that a worker emits.
+
+    step: As in JobEvent.step, at most EVENT_STEP_BYTES_MAX bytes.
+    value: Its value, as JSON.
+    """
+
+    step: str
+    value: str
+
+
+class EmitEvents(NamedTuple):
+    """Appends events to the stream of the job that a delivery belongs to.
+
+    queue: Name of the queue.
+    receipt: The delivery.
+    events: 1 to LIST_MAX events, whose values have at most VALUE_BYTES_MAX bytes in all.
+    emitted: How many events this delivery has emitted before these. Those that are stored already are left out, so the
+        request may be repeated. With nil, all are appended.
+    keep_ms: How long the stream stays after the job's end at least, in milliseconds, up to TTL_MS_MAX.
+    """
+
+    queue: str
+    receipt: Receipt
+    events: Sequence[NewEvent]
+    emitted: int | None = None
+    keep_ms: int = 0
+
+    def answer(self, raw: object) -> EventsEmitted:
+        """Reads the answer to this command."""
+        answer: EventsEmitted = READERS[EventsEmitted](raw)
+        return answer
+
+
+class EventsEmitted(NamedTuple):
+    """Answer to EmitEvents.
+
+    offset: The offset of the stream's newest event.
+    """
+
+    offset: int
+
+
+class ReadJobValue(NamedTuple):
+    """Reads one value of a job.
+
+    queue: Name of the queue.
+    id: The job's id.
+    which: The value to read.
+    wait_ms: For a step: waits this many milliseconds, 0 to WAIT_MS_MAX, until it has a result or has failed.
+    as_consumer: The client is the job's consumer, so it needs the permission queue:take. Otherwise it needs queue:look,
+        and cache:read on the key of the job's result. The value of a step always needs queue:take.
+    """
+
+    queue: str
+    id: int
+    which: JobValue
+    wait_ms: int = 0
+    as_consumer: bool = False
+
+    def answer(self, raw: object) -> JobValueRead:
+        """Reads the answer to this command."""
+        answer: JobValueRead = READERS[JobValueRead](raw)
+        return answer
+
+
+class JobValueRead(NamedTuple):
+    """Answer to ReadJobValue.
+
+    value: Nil if the job has no such value, or has left its queue.
+    state: The job's state.
+    earlier: Where the job was before it moved here, newest first.
+    moved_to: Where it has moved to. The node reads a progress or a traceback there.
+    """
+
+    value: bytes | None
+    state: JobState
+    earlier: Sequence[JobPlace]
+    moved_to: JobPlace | None
+
+
+class ReadEvents(NamedTuple):
+    """Reads the next events of a job's stream. To follow it, repeat the request with the answer's after until ended.
+    The node follows a job that has moved without having died.
+
+    queue: Name of the queue.
+    id: The job's id.
+    after: The offset of the last event that the reader has; 0 to read from the start.
+    wait_ms: Waits this many milliseconds, 0 to WAIT_MS_MAX, for an event or the job's end.
+    as_consumer: As in ReadJobValue.as_consumer.
+    """
+
+    queue: str
+    id: int
+    after: int = 0
+    wait_ms: int = 0
+    as_consumer: bool = False
+
+    def answer(self, raw: object) -> EventsRead:
+        """Reads the answer to this command."""
+        answer: EventsRead = READERS[EventsRead](raw)
+        return answer
+
+
+class JobEvent(NamedTuple):
+    """An event in the stream of a job.
+
+    offset: Its position in the stream, from 1.
+    step: The part of the job that has emitted it: the name of a step, after NAME for the code that follows a step, or
+        empty for the code before any step. Once that part has saved a bookmark with SaveProgress, from OFFSET follows.
+    value: Its value, as JSON. Empty for a restart.
+    restart: That part of the job runs again, so the earlier events with the same step no longer count.
+    """
+
+    offset: int
+    step: str
+    value: str
+    restart: bool
+
+
+class EventsRead(NamedTuple):
+    """Answer to ReadEvents.
+
+    events: The next events, oldest first.
+    missed: The number of events before these that the reader has missed, because they were dropped or erased.
+    after: The after of the next request.
+    ended: The job is dead or has left its queue, and no event follows these.
+    state: The job's state. Gone means that the group knows neither the job nor its stream any more.
+    summary: If the stream has ended: how the job has, as a sentence for people to read.
+    moved_to: Where the job has moved to. Its stream goes on there, with the same offsets.
+    """
+
+    events: Sequence[JobEvent]
+    missed: int
+    after: int
+    ended: bool
+    state: JobState
+    summary: str
+    moved_to: JobPlace | None
+
+
+class CallJob(NamedTuple):
+    """Takes a step that sends a job exactly once, to a queue of any group, and ends with its result. Repeat it in a
+    later delivery while the step waits. The job gets the header trine-caller. From feature level 7, it has the caller's
+    tenant and priority unless it names its own, and is cancelled with the caller unless it has the header
+    trine:detached.
+
+    queue: Name of the caller's queue.
+    receipt: The caller's delivery.
+    name: The step's name.
+    job: The job to send. It has no unique key and no dedup_id.
+    may_wait: The worker would rather wait briefly for the result than suspend the caller. The answer then takes up to
+        CALL_WAIT_MS_MAX longer. The node does not wait if that would get around a limit of the caller's queue, and
+        waits the longer the more steps a replay would have to pass.
+    has_priority: The job keeps its priority even if that is 0, instead of getting the caller's.
+    """
+
+    queue: str
+    receipt: Receipt
+    name: str
+    job: Submit
+    may_wait: bool = False
+    has_priority: bool = False
+
+    def answer(self, raw: object) -> JobCalled:
+        """Reads the answer to this command."""
+        answer: JobCalled = READERS[JobCalled](raw)
+        return answer
+
+
+class JobCalled(NamedTuple):
+    """Answer to CallJob.
+
+    step: The step.
+    """
+
+    step: StepLine
+
+
+class MapJobs(NamedTuple):
+    """Takes a step of the kind Call that sends one job for each item, exactly once and to a queue of any group. Begin
+    with from 0, and repeat the request from each answer's next. Each job gets the headers trine-caller and trine-item.
+
+    queue: Name of the caller's queue.
+    receipt: The caller's delivery.
+    name: The step's name.
+    to: The queue of the jobs. If it has partitions, they go to the first one.
+    items: The number of all items, 1 to JOIN_MEMBERS_MAX.
+    from_: The position of the first of messages among the items.
+    messages: The jobs of the next items, within the limits of an EnqueueBatch less 512 bytes for each. They have no
+        unique key, no dedup_id and no part in a join.
+    at_once: At most so many of the jobs are unfinished at once, apart from those that wait for their turn; 0 for no
+        limit. With a limit, they have no delay.
+    has_priority: As in CallJob.has_priority.
+    """
+
+    queue: str
+    receipt: Receipt
+    name: str
+    to: str
+    items: int
+    from_: int
+    messages: Sequence[BatchMessage]
+    at_once: int = 0
+    has_priority: bool = False
+
+    def answer(self, raw: object) -> JobsMapped:
+        """Reads the answer to this command."""
+        answer: JobsMapped = READERS[JobsMapped](raw)
+        return answer
+
+
+class JobsMapped(NamedTuple):
+    """Answer to MapJobs.
+
+    step: The step.
+    next: The from of the next request; nil if there is none.
+    """
+
+    step: StepLine
+    next: int | None
+
+
+class OpenMap(NamedTuple):
+    """The log entry with which a node prepares the group of a map's jobs. They then are members of a join without a
+    job, whose id this returns. A second request with the same key finds that one.
+
+    queue: The queue or partition of the jobs.
+    key: StepLine.unique of the step.
+    items: As in MapJobs.items.
+    at_once: As in MapJobs.at_once.
+    is_detached: The jobs have the header trine:detached.
+    """
+
+    queue: str
+    key: str
+    items: int
+    at_once: int
+    is_detached: bool
+
+    def answer(self, raw: object) -> MapOpened:
+        """Reads the answer to this command."""
+        answer: MapOpened = READERS[MapOpened](raw)
+        return answer
+
+
+class MapOpened(NamedTuple):
+    """Answer to OpenMap.
+
+    id: The id of the map.
+    next: The first position that has no job yet.
+    idle_ms: Milliseconds since it was opened or has last got a job.
+    """
+
+    id: int
+    next: int
+    idle_ms: int
+
+
+class FinishItems(NamedTuple):
+    """Acknowledges deliveries, and gives their results to the maps that wait for them. No result is stored elsewhere.
+
+    queue: Name of the queue.
+    receipts: 1 to BATCH_MAX.
+    results: The JSON for each receipt, with at most VALUE_BYTES_MAX bytes in all.
+    """
+
+    queue: str
+    receipts: Sequence[Receipt]
+    results: Sequence[str]
+
+    def answer(self, raw: object) -> ItemsFinished:
+        """Reads the answer to this command."""
+        answer: ItemsFinished = READERS[ItemsFinished](raw)
+        return answer
+
+
+class ItemsFinished(NamedTuple):
+    """Answer to FinishItems. Every job that is not listed is done.
+
+    refused: The refused receipts, in the order of the request.
+    """
+
+    refused: Sequence[RefusedMessages]
+
+
+class ShowChildren(NamedTuple):
+    """Shows jobs or maps of one queue with what their group knows of their children. Ask the queues of the others in
+    turn.
+
+    queue: Name of the queue or partition.
+    ids: 1 to BATCH_MAX jobs or maps.
+    lists: Lists the children of the first one.
+    counts: Counts the descendants that a cancel of all would stop.
+    are_children: They are children themselves, so each counts too, and a detached one counts with none of its
+        descendants.
+    """
+
+    queue: str
+    ids: Sequence[int]
+    lists: bool = False
+    counts: bool = False
+    are_children: bool = False
+
+    def answer(self, raw: object) -> ChildrenShown:
+        """Reads the answer to this command."""
+        answer: ChildrenShown = READERS[ChildrenShown](raw)
+        return answer
+
+
+class Child(NamedTuple):
+    """A job in a tree, or a map with its jobs as children.
+
+    queue: Its queue or partition.
+    id: Its id there.
+    step: The parent's step that has sent it; empty for a member.
+    place: The position of a member or an item, from 0.
+    state: Its state. A map is Running until all its jobs have ended.
+    task: Its task; empty if that is not known, as for a job that has left its queue.
+    age_ms: For how long it has been in its queue; 0 if that is not known.
+    children: Its children, by their states.
+    is_map: It is a map.
+    is_detached: It goes on when its parent is cancelled.
+    is_elsewhere: It is in another group, so only its place and its step are known here.
+    """
+
+    queue: str
+    id: int
+    step: str
+    place: int | None
+    state: JobState
+    task: str
+    age_ms: int
+    children: JoinLine
+    is_map: bool
+    is_detached: bool
+    is_elsewhere: bool
+
+
+class ChildrenShown(NamedTuple):
+    """Answer to ShowChildren.
+
+    jobs: One for each id.
+    children: At most CHILDREN_LISTED_MAX children, in the order of Child.rank.
+    stops: The descendants in this group that a cancel would stop.
+    uncounted: The descendants whose own have yet to be counted, which are mostly in other groups. stops leaves them
+        out.
+    is_cut: There are more of those than one answer can name.
+    """
+
+    jobs: Sequence[Child]
+    children: Sequence[Child]
+    stops: int
+    uncounted: Sequence[JobPlace]
+    is_cut: bool
 
 
 class Acquire(NamedTuple):
@@ -6690,7 +7233,8 @@ READERS[ShowQueue] = struct(ShowQueue, text)
 READERS[Rate] = struct(Rate, integer, integer)
 READERS[QueueLimits] = struct(QueueLimits, optional(READERS[Rate]), integer, case, integer, integer)
 READERS[MoveTask] = struct(MoveTask, integer, text, integer, integer, integer, integer, case, text, optional(text))
-READERS[Profile] = struct(Profile, integer, integer, integer, listed(READERS[Header]), text, text, listed(READERS[MoveTask]))
+READERS[EndEvents] = struct(EndEvents, text, listed(case))
+READERS[Profile] = struct(Profile, integer, integer, integer, listed(READERS[Header]), text, text, listed(READERS[MoveTask]), optional(READERS[EndEvents]))
 READERS[QueueShown] = struct(QueueShown, READERS[QueueLine], optional(READERS[Policy]), integer, optional(READERS[QueueLimits]), optional(READERS[Profile]))
 READERS[ExplainQueue] = struct(ExplainQueue, text, case)
 READERS[FurtherCause] = struct(FurtherCause, text, text, integer)
@@ -6727,8 +7271,9 @@ READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean, boolean)
 READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
 READERS[JobPlace] = struct(JobPlace, text, integer)
 READERS[JobMoves] = struct(JobMoves, optional(READERS[JobPlace]), listed(READERS[JobPlace]))
-READERS[StepLine] = struct(StepLine, text, case, case, text, integer, integer, optional(READERS[JobPlace]), text)
-READERS[JobRun] = struct(JobRun, optional(READERS[DeliveryTerms]), listed(READERS[StepLine]))
+READERS[LargeValue] = struct(LargeValue, integer, integer)
+READERS[StepLine] = struct(StepLine, text, case, case, text, integer, integer, optional(READERS[JobPlace]), text, optional(READERS[LargeValue]))
+READERS[JobRun] = struct(JobRun, optional(READERS[DeliveryTerms]), listed(READERS[StepLine]), optional(integer))
 READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer), optional(READERS[JobMoves]), optional(READERS[JobRun]), optional(data))
 READERS[CancelJob] = struct(CancelJob, text, case)
 READERS[JobCancelled] = struct(JobCancelled, integer, case)
@@ -6849,7 +7394,7 @@ READERS[Losses] = struct(Losses, listed(READERS[Loss]), boolean)
 READERS[UpdateSteps] = struct(UpdateSteps, text, READERS[Receipt], case)
 READERS[StepFailure] = struct(StepFailure, text, text, integer, integer, case)
 READERS[StepName] = struct(StepName, case, text)
-READERS[StepEntry] = struct(StepEntry, READERS[StepLine], integer, boolean, boolean, boolean)
+READERS[StepEntry] = struct(StepEntry, READERS[StepLine], integer, boolean, boolean, boolean, boolean)
 READERS[StepHistory] = struct(StepHistory, text, boolean, listed(READERS[StepEntry]), integer)
 READERS[Publish] = struct(Publish, READERS[EnqueueBatch])
 READERS[PublishedBatch] = struct(PublishedBatch, READERS[EnqueuedBatch], listed(integer))
@@ -6871,11 +7416,11 @@ READERS[ShowTasks] = struct(ShowTasks, text)
 READERS[TaskSample] = struct(TaskSample, integer, integer, integer, integer, integer, integer, integer)
 READERS[TaskTraffic] = struct(TaskTraffic, text, boolean, integer, listed(READERS[TaskSample]), listed(READERS[AttemptReport]))
 READERS[TasksShown] = struct(TasksShown, integer, integer, listed(READERS[TaskTraffic]))
-READERS[JobFilter] = struct(JobFilter, text, listed(integer), text, text, text, text, text, integer, integer)
+READERS[JobFilter] = struct(JobFilter, text, listed(integer), text, text, text, text, text, integer, integer, optional(case))
 READERS[SearchJobs] = struct(SearchJobs, READERS[JobFilter], text, integer)
 READERS[AttemptRecord] = struct(AttemptRecord, text, integer, integer, text, text, text)
 READERS[StepRecord] = struct(StepRecord, text, case, case, text, integer, integer, integer, optional(READERS[JobPlace]))
-READERS[JobRecord] = struct(JobRecord, text, integer, text, text, text, text, text, text, text, text, text, text, text, text, text, integer, integer, integer, listed(READERS[AttemptRecord]), listed(READERS[StepRecord]), optional(READERS[JobPlace]), listed(READERS[JobPlace]), listed(READERS[JobPlace]), optional(READERS[JobPlace]), boolean, boolean, listed(text))
+READERS[JobRecord] = struct(JobRecord, text, integer, text, text, text, text, text, text, text, text, text, text, text, text, text, integer, integer, integer, listed(READERS[AttemptRecord]), listed(READERS[StepRecord]), optional(READERS[JobPlace]), listed(READERS[JobPlace]), listed(READERS[JobPlace]), optional(READERS[JobPlace]), boolean, boolean, listed(text), optional(integer))
 READERS[JobsFound] = struct(JobsFound, listed(READERS[JobRecord]), text, integer)
 READERS[ShowJobRecord] = struct(ShowJobRecord, text, integer)
 READERS[JobRecordShown] = struct(JobRecordShown, optional(READERS[JobRecord]), integer)
@@ -6886,6 +7431,32 @@ READERS[WorkerAnnounced] = struct(WorkerAnnounced)
 READERS[ListWorkers] = struct(ListWorkers, text)
 READERS[ListedWorker] = struct(ListedWorker, READERS[WorkerProcess], text, integer)
 READERS[Workers] = struct(Workers, listed(READERS[ListedWorker]), boolean)
+READERS[ResumeSteps] = struct(ResumeSteps, text, READERS[Receipt], text, integer)
+READERS[StepsResumed] = struct(StepsResumed, READERS[StepHistory], integer, text, optional(integer))
+READERS[BeginCall] = struct(BeginCall, text, READERS[Receipt], text, optional(READERS[Submit]), boolean, boolean, text, boolean, optional(READERS[JobPlace]))
+READERS[Inherited] = struct(Inherited, text, integer)
+READERS[CallBegun] = struct(CallBegun, READERS[StepLine], boolean, boolean, integer, READERS[Inherited])
+READERS[SaveProgress] = struct(SaveProgress, text, READERS[Receipt], data, integer, integer, optional(text))
+READERS[ProgressSaved] = struct(ProgressSaved)
+READERS[NewEvent] = struct(NewEvent, text, text)
+READERS[EmitEvents] = struct(EmitEvents, text, READERS[Receipt], listed(READERS[NewEvent]), optional(integer), integer)
+READERS[EventsEmitted] = struct(EventsEmitted, integer)
+READERS[ReadJobValue] = struct(ReadJobValue, text, integer, case, integer, boolean)
+READERS[JobValueRead] = struct(JobValueRead, optional(data), case, listed(READERS[JobPlace]), optional(READERS[JobPlace]))
+READERS[ReadEvents] = struct(ReadEvents, text, integer, integer, integer, boolean)
+READERS[JobEvent] = struct(JobEvent, integer, text, text, boolean)
+READERS[EventsRead] = struct(EventsRead, listed(READERS[JobEvent]), integer, integer, boolean, case, text, optional(READERS[JobPlace]))
+READERS[CallJob] = struct(CallJob, text, READERS[Receipt], text, READERS[Submit], boolean, boolean)
+READERS[JobCalled] = struct(JobCalled, READERS[StepLine])
+READERS[MapJobs] = struct(MapJobs, text, READERS[Receipt], text, text, integer, integer, listed(READERS[BatchMessage]), integer, boolean)
+READERS[JobsMapped] = struct(JobsMapped, READERS[StepLine], optional(integer))
+READERS[OpenMap] = struct(OpenMap, text, text, integer, integer, boolean)
+READERS[MapOpened] = struct(MapOpened, integer, integer, integer)
+READERS[FinishItems] = struct(FinishItems, text, listed(READERS[Receipt]), listed(text))
+READERS[ItemsFinished] = struct(ItemsFinished, listed(READERS[RefusedMessages]))
+READERS[ShowChildren] = struct(ShowChildren, text, listed(integer), boolean, boolean, boolean)
+READERS[Child] = struct(Child, text, integer, text, optional(integer), case, text, integer, READERS[JoinLine], boolean, boolean, boolean)
+READERS[ChildrenShown] = struct(ChildrenShown, listed(READERS[Child]), listed(READERS[Child]), integer, listed(READERS[JobPlace]), boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -7091,6 +7662,17 @@ COMMANDS: dict[type, Command] = {
     ShowJobRecord: Command(0x0266, "ShowJobRecord", "queue", "Freely"),
     AnnounceWorker: Command(0x0267, "AnnounceWorker", "queue", "Freely"),
     ListWorkers: Command(0x0268, "ListWorkers", "queue", "Freely"),
+    ResumeSteps: Command(0x0270, "ResumeSteps", "queue", "Freely"),
+    BeginCall: Command(0x0271, "BeginCall", "queue", "Freely"),
+    SaveProgress: Command(0x0272, "SaveProgress", "queue", "Freely"),
+    EmitEvents: Command(0x0273, "EmitEvents", "queue", "InSession"),
+    ReadJobValue: Command(0x0274, "ReadJobValue", "queue", "Freely"),
+    ReadEvents: Command(0x0275, "ReadEvents", "queue", "Freely"),
+    CallJob: Command(0x0276, "CallJob", "queue", "Freely"),
+    MapJobs: Command(0x0277, "MapJobs", "queue", "Freely"),
+    OpenMap: Command(0x0278, "OpenMap", "queue", "Freely"),
+    FinishItems: Command(0x0279, "FinishItems", "queue", "InSession"),
+    ShowChildren: Command(0x027a, "ShowChildren", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

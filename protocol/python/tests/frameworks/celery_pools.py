@@ -72,6 +72,22 @@ class WithBusyWorker(unittest.TestCase):
         self.network.refuse()
         self.assert_goes_on_after("a")
 
+    def check_end_of_lease(self, *, cancels: bool) -> None:
+        """The worker is cut off while `a` runs, and another one takes the message."""
+        self.start(visibility_s=3, worker_cancel_long_running_tasks_on_connection_loss=cancels)
+        task_id = self.project.send(LATE, "a").id
+        self.project.await_run("a")
+        self.network.cut()
+        self.take_over(1)
+        is_stopped = cancels and self.pool not in ("solo", "threads")
+        until(lambda: f"gated[{task_id}] was removed from its queue, or may go to another worker" in self.project.log())
+        self.assertIn("It is cancelled" if is_stopped else "It goes on", self.project.log())
+        if not is_stopped:
+            self.project.open_gate("a")
+        self.network.refuse()
+        self.assert_goes_on_after("a")
+        self.assertEqual("a ended" in self.project.runs(), not is_stopped)
+
     def check_warm_shutdown(self, **settings: Any) -> None:
         worker = self.start(**settings)
         self.occupy(LATE, EARLY)
@@ -100,6 +116,10 @@ class Solo(WithBusyWorker):
         self.project.open_gate("a")
         self.project.await_run("a ended")
         self.assert_goes_on_after("a")
+
+    def test_a_task_whose_lease_ends_is_named_and_on_request_cancelled(self) -> None:
+        for cancels in (False, True):
+            self.check_end_of_lease(cancels=cancels)
 
     def test_a_task_starts_once_although_the_answer_is_lost(self) -> None:
         self.start(visibility_s=3)

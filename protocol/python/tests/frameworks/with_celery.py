@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import pickle
 import signal
@@ -22,10 +23,10 @@ from kombu.common import Broadcast
 
 from tests.cluster import ADDRESSES, needs_nodes
 from tests.frameworks.celery_project import WAIT_S, Project, SecureNodes, kill, until
+from trine._deliveries.holder import Holder
 from trine._runtime.portal import PORTAL
 from trine.celery.broker import Broker
 from trine.celery.chords import Chord
-from trine.celery.leases import Leases
 from trine.celery.postponed import Postponed
 from trine.celery.process import WORKER, caller_of, run
 from trine.celery.send_ids import KEEP_SHARED_S, SendId
@@ -47,7 +48,7 @@ LONG_VISIBILITY: dict[str, Any] = {"broker_transport_options": {"visibility_time
 
 class Settings(unittest.TestCase):
     def test_a_wrong_url_gets_the_right_form_and_hides_its_token(self) -> None:
-        tails = ["127.0.0.1:1,127.0.0.1:2", "127.0.0.1/0", "127.0.0.1:70000", "127.0.0.1?ssl=1", "127.0.0.1?priorities=up", "127.0.0.1?tls_dir=/no/such"]
+        tails = ["127.0.0.1:1,127.0.0.1:2", "127.0.0.1:70000", "127.0.0.1?ssl=1", "127.0.0.1?priorities=up", "127.0.0.1?tls_dir=/no/such"]
         for url in [*(f"trine://:secret@{tail}" for tail in tails), "trines://127.0.0.1", "trine://secret@127.0.0.1"]:
             for use in (lambda app: app.backend, lambda app: app.connection().transport):
                 with self.subTest(url), self.assertRaisesRegex(exceptions.ImproperlyConfigured, "trine://node1:4101/node2") as raised:
@@ -305,7 +306,7 @@ class WithoutWorker(OwnProject):
         caller = caller_of(parse(project.url))
 
         async def come_back() -> None:
-            leases, queue = Leases(caller), Queue(caller, project.queue.name)
+            leases, queue = Holder(caller, logging.getLogger()), Queue(caller, project.queue.name)
             (held,) = leases.add(await queue.get_many(1, visibility=0.001))
             # After an outage, the next delivery can be on its way while the acknowledgement is refused.
             again = await queue.get_many(1, wait=WAIT_S, visibility=3600)

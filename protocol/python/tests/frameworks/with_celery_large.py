@@ -13,6 +13,7 @@ from kombu.common import Broadcast
 
 from tests.cluster import needs_nodes
 from tests.frameworks.celery_project import WAIT_S, Project, until
+from tests.test_large_values import stored_keys
 from trine import wire
 from trine._cache.parts import Parts
 from trine._runtime.portal import PORTAL
@@ -37,7 +38,7 @@ class LargeMessages(unittest.TestCase):
         self.connection = self.project.enter_context(self.project.app.connection())
 
     def parts(self) -> list[str]:
-        return list(self.t.cache.keys(f"{self.project.prefix}celery-parts:"))
+        return stored_keys(self.t, f"{self.project.prefix}celery-parts:")
 
     def left_by_sweep(self, after_s: float = 3600) -> float:
         """The number of messages that still have parts."""
@@ -92,8 +93,8 @@ class LargeMessages(unittest.TestCase):
         with patch("celery.worker.state.revoked", set[str]()) as revoked:
             self.take().ack()
         self.assertEqual(revoked, {results[0].id})
-        self.assertEqual(self.project.app.control.purge(), 1)
-        until(lambda: not self.parts())
+        self.assertEqual(self.queue.purge("Delayed"), 1)
+        until(lambda: not self.left_by_sweep())
 
     def test_each_queue_of_an_exchange_can_read_the_message(self) -> None:
         for name in "ab":

@@ -92,7 +92,7 @@ class Senders(unittest.TestCase):
             signals.beat_init.send(sender=None)
             self.senders()["beat"]()
 
-        with ThreadPoolExecutor(1) as thread, patch("trine.celery.process.RETRY_S", 0.01), self.outage(OutcomeUnknown) as failed:
+        with ThreadPoolExecutor(1) as thread, patch("trine._deliveries.outages.RETRY_S", 0.01), self.outage(OutcomeUnknown) as failed:
             sending = thread.submit(tick)
             until(lambda: sending.done() or len(failed) > 10)
         sending.result()

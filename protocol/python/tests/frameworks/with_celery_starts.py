@@ -16,3 +16,6 @@ class Starts(WithBusyWorker):
 
     def test_a_warm_shutdown_returns_prefetched_tasks_at_once(self) -> None:
         self.check_warm_shutdown()
+
+    def test_a_task_is_cancelled_when_its_lease_ends(self) -> None:
+        self.check_end_of_lease(cancels=True)

@@ -236,7 +236,7 @@ class Contract(WithLayers):
         self.assertEqual(len(vars(self.web._t.caller)["_clients"]), 1)
 
     async def test_errors_say_what_is_right(self) -> None:
-        for hosts in ("trine://a/b", ["redis://:secret@redis:6379"], [{"address": "redis"}]):
+        for hosts in ("trine://:secret@a,b", ["redis://:secret@redis:6379"], [{"address": "redis"}]):
             with self.assertRaisesRegex(ImproperlyConfigured, '^(?!.*secret).*"hosts": ."node1:4101"'):
                 self.layer(hosts=hosts)
         for name, value in {"capacity": 0, "expiry": "60", "prefix": "a b", "symmetric_encryption_keys": ["k"]}.items():

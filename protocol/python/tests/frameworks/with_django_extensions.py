@@ -123,7 +123,7 @@ class Extensions(WithCache):
         self.assertEqual([warned({}, {"LOCATION": "/1"}), warned({"LOCATION": "/1"}, {"LOCATION": "/1"})], [0, 0])
 
     def test_a_wrong_location_gets_the_right_form(self) -> None:
-        for location in ("redis://:secret@redis:6379/1", ["redis://a"], "trine://a/b/c", "a;b", "a/1,b/1"):
+        for location in ("redis://:secret@redis:6379/1", ["redis://a"], "trine://:secret@a,b", "a;b", "a/1,b/1"):
             with self.assertRaisesRegex(ImproperlyConfigured, '^(?!.*secret).*"LOCATION": "node1:4101,'):
                 TrineCache(location, {})
         with self.assertRaisesRegex(ImproperlyConfigured, "leave one"):

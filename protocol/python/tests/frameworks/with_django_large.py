@@ -13,17 +13,14 @@ from unittest.mock import patch
 
 import trine.sync
 from tests.cluster import ADDRESSES, needs_nodes
-from tests.frameworks.celery_project import until
+from tests.test_large_values import stored_keys
 from trine._cache.parts import BYTES_MAX, Parts
-from trine._runtime.portal import PORTAL
 from trine.django import TrineCache
-from trine.django.large import LargeValues
 from trine.errors import Forbidden, TooLarge
 from trine.wire import VALUE_BYTES_MAX
 
 LARGE = random.Random(1).randbytes(VALUE_BYTES_MAX + 1)
-# Two parts and their entry.
-KEYS_OF_ONE = 3
+KEYS_OF_ONE = 2
 
 
 @needs_nodes
@@ -37,12 +34,13 @@ class LargeValuesOfDjango(unittest.TestCase):
 
     def new_process(self) -> TrineCache:
         """With this key function, a pattern could match the parts."""
-        cache = TrineCache(ADDRESSES, {"OPTIONS": {"prefix": self.prefix}, "KEY_FUNCTION": lambda key, *_: key})
-        cache._large = LargeValues(cache._t.caller, self.prefix)
+        options = {"prefix": self.prefix, "name": uuid.uuid4().hex}
+        cache = TrineCache(ADDRESSES, {"OPTIONS": options, "KEY_FUNCTION": lambda key, *_: key})
+        self.addCleanup(trine.sync.Trine(cache._t).close)
         return cache
 
     def parts(self) -> list[str]:
-        return sorted(self.t.cache.keys(f"{self.prefix}#parts:"))
+        return [key for key in stored_keys(self.t, self.prefix) if " part " in key]
 
     def test_a_value_that_fits_or_compresses_is_a_plain_pickle(self) -> None:
         fitting, text = bytes(VALUE_BYTES_MAX - 100), "page" * VALUE_BYTES_MAX
@@ -68,9 +66,10 @@ class LargeValuesOfDjango(unittest.TestCase):
             lambda cache: cache.set("a", 1, xx=True),
             lambda cache: cache.set("a", LARGE, 0),
         ]
+        reader = self.new_process()
         for number, end in enumerate(ends):
-            self.assertTrue(self.cache.set("a", LARGE, None))
-            self.assertTrue(end(self.new_process() if number % 2 else self.cache), number)
+            self.assertTrue(self.cache.set("a", LARGE, None) and reader.has_key("a"))
+            self.assertTrue(end(reader if number % 2 else self.cache), number)
             self.assertEqual(self.parts(), [], number)
 
     def test_racing_writers_leave_one_value(self) -> None:
@@ -80,16 +79,9 @@ class LargeValuesOfDjango(unittest.TestCase):
         self.assertTrue(self.cache.get("a")[1] == LARGE)
         self.assertEqual(len(self.parts()), KEYS_OF_ONE)
 
-    def test_a_reader_that_a_write_overtakes_gets_the_new_value(self) -> None:
-        self.assertTrue(self.cache.set("a", LARGE))
-        reference = self.t.cache.get(f"{self.prefix}a")
-        self.cache.set("a", "new")
-        with patch.object(self.cache, "_near", return_value=reference):
-            self.assertEqual(self.cache.get("a"), "new")
-
     def test_parts_have_the_expiry_of_their_value(self) -> None:
         def hours() -> set[int]:
-            return {round(min((self.t.cache.ttl(key) or 0) / 3600, 1000)) for key in self.t.cache.keys(self.prefix)}
+            return {round(min((self.t.cache.ttl(key) or 0) / 3600, 1000)) for key in stored_keys(self.t, self.prefix)}
 
         self.cache.set("a", LARGE, 7200)
         self.assertEqual(hours(), {2})
@@ -102,19 +94,6 @@ class LargeValuesOfDjango(unittest.TestCase):
         self.t.cache.delete(self.parts()[1])
         self.assertEqual([cache.get("a", 7), cache.get_many("a"), cache.has_key("a"), cache.touch("a")], [7, {}, False, False])
         self.assertEqual((cache.get_or_set("a", "new"), cache.get("a"), self.parts()), ("new", "new", []))
-
-    def test_a_sweep_finds_what_nobody_has_deleted_and_spares_a_running_write(self) -> None:
-        self.cache.set_many({"kept": LARGE, "evicted": LARGE})
-        self.t.cache.delete(f"{self.prefix}evicted")
-        with patch.object(self.cache, "_send", side_effect=RuntimeError("dies")):
-            self.assertRaises(RuntimeError, self.cache.add, "unfinished", LARGE)
-        self.new_process().set("other", 1)
-        PORTAL.wait(self.cache._t.caller.settle())
-        self.assertEqual(len(self.parts()), 2 * KEYS_OF_ONE)
-        with patch("trine._cache.parts.WRITE_S_MAX", -60):
-            self.new_process().set("other", 1)
-            until(lambda: len(self.parts()) == KEYS_OF_ONE)
-        self.assertTrue(self.cache.get("kept") == LARGE)
 
     def test_a_value_is_skipped_if_the_permissions_do_not_cover_its_parts(self) -> None:
         self.cache.set("a", "old")
@@ -135,4 +114,4 @@ class LargeValuesOfDjango(unittest.TestCase):
             with patch.object(Parts, "_put", room_for_one_part), self.assertLogs("trine.cache") as logs:
                 self.assertEqual([self.cache.set("a", value), self.cache.set("b", value, xx=True), self.cache.add("c", value)], [False] * 3)
             self.assertIn(reason, logs.output[0])
-            self.assertEqual(list(self.t.cache.keys(self.prefix)), [])
+            self.assertEqual(stored_keys(self.t, self.prefix), [])

@@ -273,7 +273,7 @@ class Signals(WithRelay):
             with self.assertRaises(InvalidArgument):
                 await self.via.signal(job, name)
         with self.assertRaises(TooLarge):
-            await self.via.signal("u", "paid", "x" * 2**16)
+            await self.via.signal("u", "paid", "x" * 2**20)
         named = {"unique": "u", "name": "paid"}
         wrong: list[tuple[object, str]] = [
             ({"signal": None}, "is an object"),

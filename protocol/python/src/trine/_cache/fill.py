@@ -23,8 +23,12 @@ from typing import TYPE_CHECKING
 from .. import wire
 from .._client.client import Caller
 from .._leases.scope import Scope
-from ..errors import DeadlineExceeded, NotDone, StaleFill, TooLarge, TrineError, Unknown
+from ..errors import DeadlineExceeded, Forbidden, NotDone, StaleFill, TooLarge, TrineError, Unknown
 from .batches import write_each
+from .large import check_limit, in_parts, tidy
+from .parts import BYTES_MAX
+from .reads import whole
+from .references import needs_parts
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -84,6 +88,10 @@ class FillLease:
         while True:
             try:
                 found, self.token = await self._caller.unless_down(ask, or_leaderless=True)
+                if found:
+                    found = await whole(self._caller, self._key, found, anywhere=self._anywhere)
+                    if found.value is None:  # A large value has lost a part, so now there is something to fill.
+                        continue
             except (NotDone, Unknown) as error:
                 # A single request waits for a minute at most.
                 if not isinstance(error, DeadlineExceeded) or time.monotonic() >= until:
@@ -95,11 +103,12 @@ class FillLease:
                     self._scope.own(self._pass_on)
                 return found
 
-    async def store(self, put: wire.Put, evictable: bool) -> None:
+    async def store(self, put: wire.Put, evictable: bool, bytes_max: int = BYTES_MAX) -> None:
         """Does nothing without the lease. Only a refusal, such as `Forbidden`, or `Lost` is raised."""
         if not self.token:
             return
         try:
+            check_limit(put.value, bytes_max)
             await self._caller.unless_down(partial(self._store, put, evictable), or_leaderless=True)
         except (NotDone, Unknown, TooLarge) as error:
             self._warnings.not_stored(error)
@@ -107,19 +116,32 @@ class FillLease:
             self._scope.close()
 
     async def _store(self, put: wire.Put, evictable: bool) -> None:
-        if len(put.value) > wire.VALUE_BYTES_MAX:
-            raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
         put = put._replace(fill=self.token)
         try:
-            if evictable:
-                await write_each(self._caller, [put], evictable=True, anywhere=self._anywhere)
+            if needs_parts(put.value):
+                await self._store_in_parts(put, evictable)
             else:
-                await self._caller.call(put, anywhere=self._anywhere)
+                await self._send(put, evictable)
+                await tidy(self._caller, (put.key,))
         except StaleFill:
             # Usually somebody has written the key, which is no news. But a function that outlasts its lease may never be stored.
             took_s, lease_s = time.monotonic() - self._claimed_at, self._lease_ms / 1000
             if took_s >= lease_s:
                 self._warnings.log(f"is not stored, because it took {took_s:.1f} s and its fill lease only {lease_s:g} s: pass a longer `lease`")
+
+    async def _store_in_parts(self, put: wire.Put, evictable: bool) -> None:
+        try:
+            async with in_parts(self._caller, put, evictable=evictable) as reference:
+                await self._send(reference, evictable)
+        except Forbidden as error:
+            # The lease proves the permission for the key itself, so only the size is in the way.
+            raise TooLarge(error.message) from error
+
+    async def _send(self, put: wire.Put, evictable: bool) -> None:
+        if evictable:
+            await write_each(self._caller, [put], evictable=True, anywhere=self._anywhere)
+        else:
+            await self._caller.call(put, anywhere=self._anywhere)
 
     def _late(self, filling: wire.Filling) -> None:
         """The caller was cancelled, and then the lease has arrived. The other callers would wait for it until it expires."""

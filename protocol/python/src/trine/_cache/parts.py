@@ -1,7 +1,4 @@
-"""Values above the cluster's size limit: Celery's results and messages, and the values of Django's cache.
-
-A value is cut into parts, each of which is a key of the cache. A *reference*, which lists those keys, takes the value's place. The parts are
-written first, have a random name and never change, so a reader gets the whole value or none, and never a mix of two.
+"""Writes and deletes the parts of large values of the cache and of Celery's large messages. `references` has their form.
 
 A reference can go away unnoticed: its queue is purged, its key is overwritten, or its writer dies before storing it. `IndexedParts` finds
 the parts that are left then.
@@ -11,23 +8,23 @@ from __future__ import annotations
 
 import json
 import random
-import secrets
 import zlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from .. import wire
 from .._client.client import Caller
-from ..cache import Cache, repeated
-from ..errors import ConditionFailed, NotDone, Refused, TooLarge, TrineError, Unreachable
+from .._client.repeating import repeated
+from .._leases.guards import unguarded
+from ..errors import ConditionFailed, Lost, NotDone, Refused, TooLarge, TrineError, Unreachable
 from ..jobs.sending import together
 from ..placement import Ring
-from .batches import write_all
+from .batches import write_all, write_each
+from .reads import joined, read_each
+from .references import keys_of, new_reference
 
-# No serializer's output begins like this.
-IN_PARTS = b"\0trine-parts\0"
 # The limit of a message or a cached value. Its writer and each reader have several copies of it in memory.
 BYTES_MAX = 64 * 1024 * 1024
 # A writer that has not stored its reference after this time counts as dead.
@@ -59,16 +56,13 @@ def compress(value: bytes, what: str) -> bytes:
     return zlib.compress(value, zlib.Z_BEST_SPEED if compresses_well else zlib.Z_NO_COMPRESSION)
 
 
-def new_reference(base: str, value: bytes) -> bytes:
-    """Names the parts of a value. Their keys begin with `base` and a space."""
-    name = secrets.token_hex(8)
-    keys = [f"{base} part {name} {number}" for number, _ in enumerate(range(0, len(value), wire.VALUE_BYTES_MAX))]
-    return IN_PARTS + json.dumps(keys).encode()
+class Entry(NamedTuple):
+    """See `IndexedParts`."""
 
-
-def keys_of(stored: bytes | None) -> list[str]:
-    """The keys of the parts that a reference lists; empty for any other value."""
-    return list(json.loads(stored.removeprefix(IN_PARTS))) if stored and stored.startswith(IN_PARTS) else []
+    key: str
+    owner: Any
+    reference: bytes
+    is_finished: bool
 
 
 class Parts:
@@ -76,7 +70,6 @@ class Parts:
 
     def __init__(self, caller: Caller, *, evictable: bool = False, content_type: str = "") -> None:
         self._caller = caller
-        self._cache = Cache(caller)
         self._evictable = evictable
         self._content_type = content_type
 
@@ -91,21 +84,14 @@ class Parts:
 
     async def undo(self, reference: bytes, error: TrineError) -> None:
         """Deletes the parts if the error shows that the reference is not stored."""
-        if isinstance(error, (Refused, NotDone)) and not isinstance(error, Unreachable):
-            with suppress(TrineError):
+        if isinstance(error, (Refused, NotDone, Lost)) and not isinstance(error, Unreachable):
+            with unguarded(), suppress(TrineError):
                 await self.delete(reference)
 
     async def whole(self, stored: bytes | None) -> bytes | None:
         """The value for a reference, or None if a part is missing. Anything else stands for itself."""
-        parts = []
-        for key in keys_of(stored):
-            if (part := await self._cache.get(key)) is None:
-                return None
-            parts.append(part)
-        return b"".join(parts) if parts else stored
-
-    async def exist(self, reference: bytes) -> bool:
-        return None not in await together([partial(self._cache.ttl, key) for key in keys_of(reference)])
+        keys = keys_of(stored)
+        return await joined(self._caller, keys) if keys else stored
 
     async def expire(self, keys: Sequence[str], ttl_ms: int) -> None:
         async def expire_key(key: str) -> None:
@@ -115,7 +101,10 @@ class Parts:
         await together([partial(expire_key, key) for key in keys])
 
     async def delete(self, stored: bytes | None) -> None:
-        await self._cache.delete_many(keys_of(stored))
+        await self._delete_keys(keys_of(stored))
+
+    async def _delete_keys(self, keys: Sequence[str]) -> None:
+        await write_each(self._caller, [wire.Delete(key, through=True) for key in keys])
 
     async def _put(self, key: str, value: bytes, ttl_ms: int, only_if: wire.OnlyIf = "Anything") -> None:
         put = wire.Put(key, value, only_if, min(ttl_ms, wire.TTL_MS_MAX), through=True, content_type=self._content_type)
@@ -130,12 +119,21 @@ class IndexedParts(Parts):
     """
 
     def __init__(
-        self, caller: Caller, prefix: str, is_in_use: Callable[[Any, bytes], Awaitable[bool]], *, evictable: bool = False, content_type: str = ""
+        self,
+        caller: Caller,
+        prefix: str,
+        is_in_use: Callable[[Any, bytes], Awaitable[bool]],
+        *,
+        index: str = "{index}",
+        evictable: bool = False,
+        content_type: str = "",
     ) -> None:
-        """is_in_use: Tells whether an owner still has a reference."""
+        """is_in_use: Tells whether an owner still has a reference.
+        index: Follows the prefix in the keys of the entries. It has a tag.
+        """
         super().__init__(caller, evictable=evictable, content_type=content_type)
         self.prefix = prefix
-        self._index = f"{prefix}{{index}}"
+        self._index = prefix + index
         self._is_in_use = is_in_use
 
     async def begin(self, label: str, owner: Any, value: bytes, ttl_ms: int) -> bytes:
@@ -145,54 +143,61 @@ class IndexedParts(Parts):
         await self.write(reference, value, ttl_ms)
         return reference
 
-    async def finish(self, reference: bytes, owner: Any, ttl_ms: int = 0) -> None:
+    async def finish(self, reference: bytes, owner: Any) -> None:
         """Lets a sweep delete the parts as soon as the owner has lost the reference. If this fails, the sweep waits for `WRITE_S_MAX`."""
         with suppress(TrineError):
-            await self._put(self.entry_of(reference), _entry(reference, owner, is_finished=True), ttl_ms or wire.TTL_MS_MAX, "Present")
+            await self._put(self.entry_of(reference), _entry(reference, owner, is_finished=True), wire.TTL_MS_MAX, "Present")
 
     async def delete(self, stored: bytes | None) -> None:
-        if stored:
+        if stored and keys_of(stored):
             await super().delete(stored)
-            await self._cache.delete_many([self.entry_of(stored)])
+            await self._delete_keys([self.entry_of(stored)])
 
     def entry_of(self, reference: bytes) -> str:
         """The key of a value's entry: `PREFIX{index}LABEL part NAME`, for the parts `PREFIXLABEL part NAME 0` and so on."""
         return self._index + keys_of(reference)[0].removeprefix(self.prefix).removesuffix(" 0")
 
-    def label_of(self, entry: str) -> str:
-        return entry.removeprefix(self._index).rpartition(" part ")[0]
-
-    async def entries(self, label: str = "") -> list[str]:
+    async def entries(self) -> list[str]:
         group = Ring(await self._caller.groups()).group("key", self._index)
         entries: list[str] = []
         more = True
         while more:
-            page, more = await self._caller.call(wire.ListKeys(group, self._index + label, entries[-1] if entries else ""))
+            page, more = await self._caller.call(wire.ListKeys(group, self._index, entries[-1] if entries else ""))
             entries += page
         return entries
 
     async def sweep(self, entries: Sequence[str]) -> None:
         """Deletes the values that nothing refers to."""
         in_use = 0
-        for entry in random.SystemRandom().sample(entries, len(entries)):
-            if not (stored := await self._cache.get(entry)):
-                continue
-            fields = json.loads(stored)
-            reference = fields["reference"].encode()
-            # A writer stores the parts first and the reference last. A sweep in between would find no reference, and delete the parts of a
-            # value that is about to appear. So it waits until the writer has finished or counts as dead.
-            has_writer_ended = fields["finished"] or await self._is_overdue(entry)
-            if has_writer_ended and not await self._is_in_use(fields["owner"], reference):
-                await self.delete(reference)
-                continue
-            in_use += 1
+        for key in random.SystemRandom().sample(entries, len(entries)):
+            for entry in await self.read_entries([key]):
+                in_use += not await self.delete_if_unused(entry)
             if in_use == IN_USE_MAX:
                 return
 
-    async def _is_overdue(self, entry: str) -> bool:
+    async def read_entries(self, keys: Sequence[str]) -> list[Entry]:
+        """Leaves out those that are gone, and whatever else a program has stored under such a key."""
+        entries = []
+        for key, got in zip(keys, await read_each(self._caller, keys, anywhere=True)):
+            with suppress(ValueError, LookupError, TypeError, AttributeError):
+                fields = json.loads(got.value or b"")
+                entries.append(Entry(key, fields["owner"], fields["reference"].encode(), fields["finished"]))
+        return entries
+
+    async def delete_if_unused(self, entry: Entry) -> bool:
+        # A writer stores the parts first and the reference last. A sweep in between would find no reference, and delete the parts of a
+        # value that is about to appear. So it waits until the writer has finished or counts as dead.
+        has_writer_ended = entry.is_finished or await self._is_overdue(entry)
+        if not has_writer_ended or await self._is_in_use(entry.owner, entry.reference):
+            return False
+        await self._delete_keys(keys_of(entry.reference))
+        await self._delete_keys([entry.key])
+        return True
+
+    async def _is_overdue(self, entry: Entry) -> bool:
         """Whether an unfinished entry is older than `WRITE_S_MAX`. It began with the longest time to live, so the rest tells its age."""
-        left_s = await self._cache.ttl(entry)
-        return left_s is not None and wire.TTL_MS_MAX / 1000 - left_s >= WRITE_S_MAX
+        left = await self._caller.call(wire.GetTtl(entry.key), anywhere=True)
+        return left.version is not None and wire.TTL_MS_MAX - left.ttl_ms >= WRITE_S_MAX * 1000
 
 
 def _entry(reference: bytes, owner: Any, *, is_finished: bool) -> bytes:

@@ -77,7 +77,7 @@ if TYPE_CHECKING:
 # Another node's answer to these would mean something else. They concern one node's cache or connection, or a backup on its disk.
 ABOUT_ONE_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Connection"}
 # These wait, but take nothing that a cancelled call would have to give back.
-WAITING_READS = (wire.ShowJob, wire.WatchKey, wire.WatchPrefix)
+WAITING_READS = (wire.ShowJob, wire.ReadEvents, wire.ReadJobValue, wire.WatchKey, wire.WatchPrefix)
 ABOUT_ONE_NODE |= {wire.WriteBack, wire.WriteBackAll, wire.Explain, wire.Backup, wire.BackupReplica, wire.BackupRead}
 ABOUT_ONE_NODE |= {wire.GetCopy, wire.KeepCopies, wire.DropCopies, wire.ReportCopies}
 # These go to the first endpoint, and not to a leader.
@@ -328,7 +328,7 @@ class Call:
     async def attempt(self, target: Endpoint, slice_s: float = math.inf, grace_s: float = GRACE_S) -> Any:
         """Sends the request once: gets a connection, takes a sequence if the command needs one, and awaits the answer. Raises `Failure`."""
         endpoint = self.client.routes.for_waits(target) if self.is_poll else target
-        if type(self.request) is wire.ShowJob and self.request.wait_ms:
+        if isinstance(self.request, (wire.ShowJob, wire.ReadEvents, wire.ReadJobValue)) and self.request.wait_ms:
             endpoint = self.client.routes.for_waits(target, "jobs")
         elif type(self.request) in (wire.WatchKey, wire.WatchPrefix):
             endpoint = self.client.routes.for_waits(target, "keys")

@@ -20,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 from .. import wire
+from .._cache.ledger import Ledger
 from .._cache.write_back import Substitutes
 from .._leases.guards import before_write, unguarded
 from .._runtime.background import detached, may_work_when_idle
@@ -58,6 +59,10 @@ FOLLOW_S = 5.0
 BALANCER_ATTEMPTS_MAX = 8
 
 
+STAND_INS: dict[tuple[str, ...], tuple[int, str]] = {}
+"""For endpoints that are all gone: their cluster's id, and a node that has answered since. New event loops and forked processes start there."""
+
+
 class Settings(NamedTuple):
     """How a client behaves."""
 
@@ -87,6 +92,8 @@ class Caller(ABC):
         """The grants that the cluster may still have, by holder and lock. See `trine.locks`."""
         self.ephemeral_keys: dict[str, EphemeralKey] = {}
         """The ephemeral keys that this client holds now. See `trine._cache.ephemeral`."""
+        self.ledger = Ledger()
+        """What this client knows of large values. See `trine._cache.large`."""
         self._background: set[asyncio.Task[Any]] = set()
 
     def call(
@@ -187,6 +194,7 @@ class Client(Caller):
         self._had_session: set[int] = set()
         # Unlike the work of `spawn`, these do not hold up `close`.
         self._connecting: list[asyncio.Task[None]] = []
+        self._sweeping: asyncio.Task[None] | None = None
 
     @property
     def roams(self) -> bool:
@@ -241,6 +249,8 @@ class Client(Caller):
 
     async def _meet_any(self, until: float) -> list[TrineError]:
         """Tries each endpoint once. Returns their errors if none has accepted the client, and otherwise nothing."""
+        if await self._meet_stand_in(until):
+            return []
         errors = []
         # The nodes that answer, but take no part in the cluster, for example after the loss of their disk.
         outsiders = []
@@ -257,6 +267,20 @@ class Client(Caller):
             return errors
         self.routes.learn_all(*outsiders[0])
         return []
+
+    async def _meet_stand_in(self, until: float) -> bool:
+        """Tries the node at which another client of this process has found the cluster, after all of the same endpoints were gone."""
+        if not (known := STAND_INS.get(tuple(self.endpoints))):
+            return False
+        # The node refuses the hello if the address has passed to another cluster.
+        self.cluster_id, address = known
+        with suppress(TrineError):
+            status = await self._learn(self.routes.endpoint(address), until)
+            if status and not status.outside:
+                return True
+        self.cluster_id = self._groups = 0
+        STAND_INS.pop(tuple(self.endpoints), None)
+        return False
 
     async def groups(self) -> int:
         return (await self.start()).groups
@@ -293,6 +317,10 @@ class Client(Caller):
             self.routes.leave_outsider(endpoint)
         else:
             self.routes.learn_all(status, endpoint)
+            if endpoint in self.routes.configured:
+                STAND_INS.pop(tuple(self.endpoints), None)
+            elif all(configured.is_gone for configured in self.routes.configured):
+                STAND_INS[tuple(self.endpoints)] = self.cluster_id, endpoint.address
         if self._following is None and may_work_when_idle():
             self._follow_later()
         return status
@@ -312,7 +340,15 @@ class Client(Caller):
         for endpoint in self.routes.endpoints():
             if endpoint.latest and endpoint.latest.sockets:
                 endpoint.latest.sockets.close_idle()
+        self._sweep_if_due()
         self._follow_later()
+
+    def _sweep_if_due(self) -> None:
+        """Deletes what large values have left behind. See `trine._cache.large`."""
+        caller = self.owner() if self.owner else self
+        is_sweeping = self._sweeping and not self._sweeping.done()
+        if caller and not is_sweeping and (sweep := caller.ledger.take_due_sweep()):
+            self._sweeping = detached(sweep(caller))
 
     def refresh_members(self) -> None:
         """Asks in the background where the nodes are and which are back, at most once a second."""
@@ -492,6 +528,10 @@ class Client(Caller):
 
     async def close(self) -> None:
         """Gives back what has arrived unasked, and ends all connections."""
+        self._stop_following()
+        # The next request of a sweep would make a new client.
+        if self._sweeping and self._sweeping.cancel():
+            await asyncio.gather(self._sweeping, return_exceptions=True)
         await self.settle()
         self._stop_tasks()
         await asyncio.gather(*self._connecting, return_exceptions=True)
@@ -530,6 +570,8 @@ class Client(Caller):
         self._outage.end()
         self._leaderless_outage.end()
         self._stop_following()
+        if self._sweeping:
+            self._sweeping.cancel()
         for task in (*self._background, *self._connecting):
             task.cancel()
         for session in list(self._kept):

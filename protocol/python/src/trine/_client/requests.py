@@ -48,6 +48,8 @@ def names_of(request: Any) -> Iterator[tuple[str, str]]:
 def group_of(ring: Ring, request: Any) -> int | None:
     """The group of a request; None if it concerns one node or several groups. For a batch of keys, that of one of them."""
     spec = SPECS[type(request)]
+    if type(request) in (wire.CallJob, wire.MapJobs):  # Any node serves these, but all others pass their work on to this group's leader.
+        return ring.group("queue", request.queue)
     if type(request) is wire.WriteKeys:
         request = request._replace(writes=list(islice(_at(request, ("writes", "*")), 1)))
     for kind, path in spec.names:

@@ -37,6 +37,8 @@ GATHER_S = 0.1
 WAITING_MAX = 4096
 # The reports that are sent at the same time. Their requests share a sync, and leave room for those of the jobs.
 ROUND_MAX = 8 * wire.REPORTS_MAX
+# How long the death of a job waits for its report.
+AHEAD_S = 1.0
 # How long the last reports may delay the end of a worker.
 STOP_S = 1.0
 
@@ -83,6 +85,14 @@ class Reporting:
         self._waiting.append(_Waiting(queue, report, time.monotonic()))
         if self._loop and not self._has_news.is_set():
             self._loop.call_soon_threadsafe(self._has_news.set)
+
+    async def send_ahead(self, queue: str, report: wire.AttemptReport) -> None:
+        """Sends the report on an attempt that its job will die of. Only before that is the traceback sure to be stored with the job."""
+        with suppress(asyncio.TimeoutError):
+            error = await within(self._try(queue, wire.ReportAttempts(queue, [report])), AHEAD_S)
+            if not isinstance(error, NotDone):
+                return
+        self.add(queue, report)
 
     async def stop(self) -> None:
         """Sends the waiting reports and leaves the list of workers, as far as that takes no longer than `STOP_S`."""

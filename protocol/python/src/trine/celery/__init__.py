@@ -5,9 +5,12 @@
 Installing the package registers the scheme: see `celery_trine`. So does importing this module, for a program without the package's metadata.
 
     transport --> channel --> sender --> broker       sending: routes a message to its queues
-                          --> intake --> leases       receiving: fetches messages, renews them, and reports their outcomes
+                          --> batch --> sender        sending a group: collects its messages
+                          --> intake --> turns        receiving: fetches messages, which `trine._deliveries` holds
     gate --> slots                                    starts a task only while the worker owns its message
          --> permissions                              and only if it may store the result
+         --> rounds --> handover, timings             lets the slots share their commits
+         --> ended_leases                             stops a task whose lease has ended
          --> outcomes                                 tells the history how each task has ended
     backend --> store, chords                         results, in the cache
     postponed                                         a worker's sends and results that have found no room
@@ -18,7 +21,7 @@ try:
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(f"trine.celery needs Celery: pip install 'trine[celery]' ({missing})", name=missing.name) from missing
 
-from celery_trine import SCHEMES, name_reply_queues
+from celery_trine import SCHEMES, batch_groups, name_reply_queues
 
 from .backend import Backend
 from .lifecycle import connect_signals
@@ -28,4 +31,5 @@ __all__ = ["Backend", "Transport"]
 
 connect_signals()
 name_reply_queues()
+batch_groups()
 BACKEND_ALIASES.update(dict.fromkeys(SCHEMES, "trine.celery:Backend"))

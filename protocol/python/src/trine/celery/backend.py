@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -21,14 +22,17 @@ from kombu import serialization
 from kombu.utils import json
 
 from .. import wire
+from .._deliveries.outages import RETRY_S, lacks_room
 from .._runtime.portal import PORTAL
 from ..errors import ConditionFailed, InvalidArgument, NotDone, TrineError, Unknown
 from .channel import SEND_IDS
 from .chords import Chord, Complete
 from .failures import as_operational
+from .handover import BYTES_MAX, OUTBOX, ResultWrite, is_unobserved
 from .postponed import Postponed, Write
-from .process import LOG, RETRY_S, WORKER, caller_of, lacks_room, run_unless_full
+from .process import HAS_SHORT_DEADLINE, IS_CANCELLING, LOG, WORKER, caller_of, run_unless_full
 from .send_ids import KEEP_SHARED_S, SendId, borrow
+from .settings import check_backend
 from .shortcut import shortcut_of
 from .store import Store, write_request
 from .url import parse, with_token
@@ -58,8 +62,10 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self.group_keyprefix = f"{self._url.prefix}celery-taskset-meta-"
         self.chord_keyprefix: Any = f"{self._url.prefix}celery-chord:"
         super().__init__(app, url=url, **options)
+        check_backend(app.conf, self._url, self._chord_ttl_s)
         self._store = Store(caller_of(self._url))
-        self._last_stored = ""
+        self._last_state: tuple[str, wire.Version | None] = ("", None)
+        """The key of the last state that this thread has stored, and its version if the next state may simply replace it."""
         self._unwritten: dict[str, list[Write]] = {}
         """For each chord, the postponed changes that this thread's next change must not overtake."""
         # A callback needs the routes of its application. Those that share a prefix differ in their default queue.
@@ -109,52 +115,93 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def delete(self, key: bytes) -> None:
         self._run(self._store.delete, key.decode())
 
+    def mark_as_done(self, task_id: str, result: Any, request: Any = None, *args: Any, **kwargs: Any) -> None:
+        outbox = OUTBOX.get()
+        if not outbox or outbox.task_id != task_id or time.monotonic() > outbox.closes_at:
+            super().mark_as_done(task_id, result, request, *args, **kwargs)
+            return
+        # A task may also call this itself, and then rely on the result being stored.
+        is_final = sys._getframe(1).f_globals["__name__"] == "celery.app.trace"  # noqa: SLF001
+        outbox.is_open = is_final and is_unobserved(self.app.current_worker_task, request)
+        try:
+            super().mark_as_done(task_id, result, request, *args, **kwargs)
+        finally:
+            outbox.is_open = False
+
     def _store_result(self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: object) -> Any:
         """Stores a task's state, unless it has succeeded already.
 
         A task may run twice. Celery's own backends read and then write, so one run's failure can overwrite a success that the other has
         stored in between. Here each write is conditional: on the key's absence, or on the version that was read.
         """
+        if IS_CANCELLING.get():
+            return result  # The cluster is probably out of reach, and the state `RETRY` could later replace that of the next run.
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = task_id
         key = self.get_key_for_task(task_id).decode()
         value = _bytes(self.encode(meta))
-        # This thread has just stored a state such as STARTED, so an attempt to create the key would be wasted.
-        is_update = task_id == self._last_stored
-        self._last_stored = task_id
         if len(key.encode()) > wire.KEY_BYTES_MAX:
             raise InvalidArgument(f"the task's id is too long: with its prefix, it may have {wire.KEY_BYTES_MAX} bytes")
+        last_key, last_version = self._last_state
+        write = ResultWrite(key, value, last_version if key == last_key else "Absent")
+        self._last_state = (key, None)
+        outbox = OUTBOX.get()
+        if outbox and outbox.is_open and write.only_if and len(value) <= BYTES_MAX:
+            outbox.write = write
+        elif version := self._try_in_this_thread(write):
+            self._last_state = (key, None if state == states.SUCCESS else version)
+        else:
+            self._store_state(write, state)
+        return result
+
+    def _try_in_this_thread(self, write: ResultWrite) -> wire.Version | None:
+        if not write.only_if or len(write.value) > wire.VALUE_BYTES_MAX:
+            return None
+        written = shortcut_of(self._url).answer_to(write_request(write.key, write.value, self._ttl_s, write.only_if))
+        version: wire.Version | None = written and written.results[0]["Ok"].version
+        return version
+
+    def _store_state(self, write: ResultWrite, state: str) -> None:
         try:
-            if is_update or not self._create(key, value):
-                self._run(self._replace_unless_successful, key, value)
+            self._run(self._write_or_replace, write)
         except TrineError as error:
             if not (WORKER.pid and lacks_room(error)):
                 raise
             if state in states.READY_STATES:
-                self.postponed.add("results", {"key": key, "value": value, "ended": time.time()}, error)
+                self.postponed.add("results", {"key": write.key, "value": write.value, "ended": time.time()}, error)
             else:  # If this state were postponed, it could replace a newer one.
-                LOG.warning("the state %s of task %s is not stored: %s", state, task_id, error)
-        return result
+                LOG.warning("the state %s is not stored in '%s': %s", state, write.key, error)
 
-    def _create(self, key: str, value: bytes) -> bool:
-        """Stores a task's first state. Returns False if it has one."""
-        if len(value) <= wire.VALUE_BYTES_MAX and shortcut_of(self._url).attempt(write_request(key, value, self._ttl_s, "Absent")):
-            return True
+    def store_final(self, write: ResultWrite) -> None:
+        """Stores a success that the pool has handed over, however long that takes."""
+        self._store_state(write, states.SUCCESS)
+
+    async def try_to_store(self, writes: Sequence[ResultWrite]) -> list[bool]:
+        """Tries such successes in one request, and returns for each whether it is certainly stored."""
+        puts = [put for write in writes for put in write_request(write.key, write.value, self._ttl_s, write.only_if).writes]
+        before = HAS_SHORT_DEADLINE.set(True)
         try:
-            self._run(self._store.put, key, value, self._ttl_s, "Absent")
-        except ConditionFailed:
-            return False
-        return True
+            written = await self._store.caller.call(wire.WriteKeys(puts), anywhere=True)
+        except TrineError:
+            return [False] * len(writes)
+        finally:
+            HAS_SHORT_DEADLINE.reset(before)
+        return ["Ok" in outcome for outcome in written.results]
+
+    async def _write_or_replace(self, write: ResultWrite) -> None:
+        if write.only_if:
+            with suppress(ConditionFailed):
+                await self._store.put(write.key, write.value, self._ttl_s, write.only_if)
+                return
+        await self._replace_unless_successful(write.key, write.value)
 
     async def _replace_unless_successful(self, key: str, value: bytes) -> None:
         while True:
             got = await self._store.cache.read(key)
-            earlier = await self._store.parts.whole(got.value)
-            if earlier and self.decode(earlier)["status"] == states.SUCCESS:
+            if got.value and self.decode(got.value)["status"] == states.SUCCESS:
                 return
             with suppress(ConditionFailed):
                 await self._store.put(key, value, self._ttl_s, "Absent" if got.value is None else got.version)
-                await self._store.parts.delete(got.value)
                 return
 
     # Waiting.
@@ -216,7 +263,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     async def _await_change(self, key: str, seen: bytes | None, wait_s: float) -> None:
         got = await self._store.cache.read(key)
-        if await self._store.parts.whole(got.value) in (seen, None):
+        if got.value in (seen, None):
             await self._store.cache.changed(key, got, wait=wait_s)
 
     # Chords.

@@ -1,4 +1,4 @@
-"""kombu's channel: the verbs of AMQP, on `Broker` and `Intake`.
+"""kombu's channel: the verbs of AMQP, on `Broker` and `Intake`. `declarations` has those that declare and remove.
 
 kombu's virtual channel is no base for this. It encodes bodies in Base64, and returns a message by sending it again.
 """
@@ -6,34 +6,31 @@ kombu's virtual channel is no base for this. It encodes bodies in Base64, and re
 from __future__ import annotations
 
 import os
-import secrets
 import sys
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import kombu
-from amqp.protocol import queue_declare_ok_t  # type: ignore[import-untyped]
-from kombu.transport import base
 
-from ..errors import InvalidArgument
-from .broker import Binding, Send, is_for_replies, reply_queue
-from .doubt import Doubt
+from .._deliveries.holder import Held, Outcome
+from .batch import COLLECTING, PublishBatch, open_group
+from .broker import Send
+from .declarations import Declarations
 from .envelope import Envelope
-from .events import EventSender
+from .events import events_of, flush_events
 from .intake import Consumer, Intake
 from .large import CONTENT_TYPE, NO_PARTS
-from .leases import Held, Outcome
 from .process import LOG, WORKER
-from .send_ids import SendId
+from .send_ids import NOT_NUMBERED, SEND_ID, SendId
+from .settings import warn_once
 
 if TYPE_CHECKING:
     from .transport import Transport
 
-EXCHANGE_KINDS = frozenset({"direct", "topic", "fanout"})
-SEND_ID = "trine_send_id"
 SEND_IDS: ContextVar[Iterator[SendId] | None] = ContextVar("trine_send_ids", default=None)
 """The deduplication ids for the next messages, where another process may repeat the same sends."""
 
@@ -63,13 +60,12 @@ class Message(kombu.Message):  # type: ignore[misc]
             super().ack(multiple)
 
 
-class Channel(base.StdChannel):  # type: ignore[misc]
+class Channel(Declarations):
     def __init__(self, transport: Transport, channel_id: int) -> None:
         self.connection, self.channel_id = transport, channel_id
-        self.closed = False
+        self.closed = self._has_sent_events = False
         self._broker = transport.broker
         self._intake: Intake | None = None
-        self._events: EventSender | None = None
         self._consumers: dict[str, Consumer] = {}
         # By delivery tag: the delivery, and the name of its task.
         self._unacked: dict[int, tuple[Held, str | None]] = {}
@@ -82,60 +78,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         return self._intake if self._intake and self._intake.pid == os.getpid() else None
 
     def _open_intake(self) -> Intake:
-        self._intake = self.intake or Intake(self._broker, self.connection.visibility_s, self.connection.waker.wake)
+        self._intake = self.intake or Intake(self._broker, self.connection.visibility_s, self.connection.queue_order, self.connection.waker.wake)
         return self._intake
-
-    # Declarations.
-
-    def exchange_declare(self, exchange: str, type: str = "direct", **_: object) -> None:
-        if type not in EXCHANGE_KINDS:
-            raise InvalidArgument(f"the exchange '{exchange}' has the type '{type}': use direct, topic or fanout")
-        self.connection.exchange_kinds[exchange] = type
-
-    def queue_declare(self, queue: str = "", passive: bool = False, durable: bool = False, auto_delete: bool = False, **_: object) -> Any:
-        """Any queue exists. Only a passive declaration counts its messages, which needs a request and a permission."""
-        queue = queue or f"celery-unnamed.{secrets.token_hex(8)}"
-        if passive:
-            return queue_declare_ok_t(queue, self.connection.run(lambda: self._broker.queue(queue).size()), 0)
-        if auto_delete:
-            self.connection.listens_to[queue] = ("fanout",) if durable else ("fanout", "topic")
-        return queue_declare_ok_t(queue, 0, 0)
-
-    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: object) -> None:
-        transport = self.connection
-        kind = transport.exchange_kinds.get(exchange, "direct")
-        if is_for_replies(exchange):
-            transport.reply_queues[queue] = reply_queue(routing_key)
-        elif kind in transport.listens_to.get(queue, ()):
-            filters = transport.filters.setdefault(queue, {}).setdefault(exchange, set())
-            if kind == "topic":
-                filters.add(routing_key)
-        elif exchange:
-            with transport.retries.attempt((exchange, routing_key, queue)):
-                transport.sender.bind(exchange, Binding(kind, routing_key, queue))
-
-    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: object) -> None:
-        for kind in EXCHANGE_KINDS:
-            self.connection.run(partial(self._broker.set_binding, exchange, Binding(kind, routing_key, queue), is_bound=False))
-
-    def queue_purge(self, queue: str, **_: object) -> int:
-        """Spares the tasks that workers have, and the dead ones."""
-
-        async def purge() -> int:
-            purged = self._broker.queue(queue)
-            count = await purged.purge("Delayed") + await purged.purge("Ready")
-            await self._broker.large.sweep()
-            return count
-
-        return self.connection.run(purge)
-
-    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: object) -> int:
-        """An unused, empty queue goes away by itself, so a conditional deletion has nothing to do."""
-        return 0 if if_unused or if_empty else self.connection.run(lambda: self._broker.queue(queue).delete())
-
-    def after_reply_message_received(self, queue: str) -> None:
-        self.connection.reply_queues.pop(queue, None)
-        self.connection.listens_to.pop(queue, None)
 
     # Sending.
 
@@ -152,23 +96,27 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         # kombu passes the same dictionary when it repeats a send whose outcome is unknown.
         if SEND_ID not in properties:
             given = SEND_IDS.get()
-            properties[SEND_ID] = next(given) if given else SendId.random()
+            properties[SEND_ID] = next(given) if given else NOT_NUMBERED if COLLECTING.get() else SendId.random()
         payload = body.encode() if isinstance(body, str) else bytes(body)
         return Envelope(payload, content_type, content_encoding, headers or {}, {**properties, "priority": priority or 0})
 
     def basic_publish(self, message: Envelope, exchange: str = "", routing_key: str = "", **_: object) -> None:
-        message.exchange, message.routing_key = exchange or "", routing_key or ""
-        send_id = message.properties.pop(SEND_ID, None) or SendId.random()
-        body = message.encode()
-        if exchange == WORKER.event_exchange and WORKER.pid == os.getpid():
-            self._events = self._events or EventSender(self._broker, exchange)
-            self._events.send(message.routing_key, body)
+        send = Send.of(message, exchange, routing_key)
+        if batch := COLLECTING.get():
+            batch.add(send)
+            return
+        if unsent := open_group():
+            unsent.flush()
+        if message.is_sent_event or (exchange == WORKER.event_exchange and WORKER.pid == os.getpid()):
+            self._has_sent_events = True
+            events_of(self._broker, exchange).send(message.routing_key, send.body)
             return
         # kombu repeats a control command without limit, so its caller would hang.
-        with self.connection.retries.attempt(send_id, may_retry=not message.is_control):
-            # An id with a lifetime comes from `SEND_IDS`, so another process may have sent this message already.
-            doubt = Doubt(send_id.since) if send_id.keep_s else Doubt()
-            self.connection.sender.send(Send(message, body, send_id, doubt))
+        with self.connection.retries.attempt(send.id, may_retry=not message.is_control):
+            self.connection.sender.send(send)
+
+    def create_publish_batch(self, max_size: int) -> PublishBatch:
+        return PublishBatch(self, max_size)
 
     def send_again(self, message: Message, *, may_be_second: bool) -> None:
         """Sends a copy of a received message to the queue that it came from."""
@@ -184,13 +132,39 @@ class Channel(base.StdChannel):  # type: ignore[misc]
 
     def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **_: object) -> str:
         intake = self._open_intake()
+        kinds, exchanges = self.connection.exchange_kinds, self.connection.filters.get(queue, {})
+        fanouts = {exchange: keys for exchange, keys in exchanges.items() if kinds.get(exchange) == "fanout"}
+        if fanouts:
+            callback = partial(self._pass_if_matching, fanouts, callback)
         consumer = self._consumers[consumer_tag] = Consumer(callback, no_ack)
-        exchanges = self.connection.filters.get(queue, {})
-        for exchange, filters in exchanges.items():
-            self.connection.run(partial(intake.listen, consumer, exchange, sorted(filters)))
+        for exchange, routing_keys in exchanges.items():
+            self.connection.run(partial(intake.listen, consumer, exchange, [] if exchange in fanouts else sorted(routing_keys)))
         if not exchanges:
+            self._warn_of_sharing(queue)
             intake.consume(consumer, self.connection.reply_queues.get(queue, queue))
         return consumer_tag
+
+    def _pass_if_matching(self, fanouts: dict[str, set[str]], callback: Callable[[Any], object], message: Message) -> None:
+        """In AMQP, a fanout exchange ignores routing keys. On Redis, that of a binding is a pattern unless `fanout_patterns` is off."""
+        settings, exchange, routing_key = self.connection.settings, message.envelope.exchange, message.envelope.routing_key
+        if exchange in fanouts and not any(fnmatchcase(routing_key, pattern.replace("#", "*")) for pattern in fanouts[exchange]):
+            if settings.fanout_patterns:
+                return
+            if settings.is_from_redis and settings.fanout_patterns is None:
+                warn_once(
+                    f"a queue on the fanout exchange '{exchange}' gets messages whose routing key is not its own, unlike on Redis: "
+                    "set the transport option fanout_patterns to True to leave those out, or to False to keep them"
+                )
+        callback(message)
+
+    def _warn_of_sharing(self, queue: str) -> None:
+        transport = self.connection
+        is_on_fanout = any(transport.exchange_kinds.get(exchange) == "fanout" for exchange, _ in transport.bindings.get(queue, ()))
+        if is_on_fanout and transport.settings.is_from_redis:
+            warn_once(
+                f"the consumers of the durable queue '{queue}' share the messages of its fanout exchange, while on Redis each gets a copy: "
+                "declare it with durable=False for that"
+            )
 
     def basic_cancel(self, consumer_tag: str) -> None:
         consumer = self._consumers.pop(consumer_tag, None)
@@ -260,6 +234,15 @@ class Channel(base.StdChannel):  # type: ignore[misc]
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         self._settle(delivery_tag, "requeue" if requeue else "reject")
 
+    def basic_recover(self, requeue: bool = False) -> None:
+        if not requeue:
+            raise NotImplementedError("as on Redis, messages can only be recovered into their queues: pass requeue=True")
+        for tag in list(self._unacked):
+            self.give_back(tag)
+
+    def flow(self, active: bool = True) -> None:
+        raise NotImplementedError("as on Redis, a channel cannot be paused: cancel its consumers, or use `trine queue pause`")
+
     def give_back(self, delivery_tag: int) -> None:
         """Returns a message to its place in the queue, without using an attempt."""
         self._settle(delivery_tag, "give back")
@@ -290,8 +273,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         self._unacked.clear()
         if self.intake:
             self.intake.close()
-        if self._events and WORKER.pid == os.getpid():
-            self._events.flush()
+        if self._has_sent_events and WORKER.pid == os.getpid():
+            flush_events()
 
 
 def _why_rejected(task: str | None) -> str:

@@ -137,8 +137,7 @@ class Chord:
                 return proposed
 
     async def _keys(self, kind: str) -> list[str]:
-        """The chord's keys of one kind, without the parts of large values. Only those have a space, because ids are quoted."""
-        return [key async for key in self._cache.keys(self._prefix + kind) if " " not in key.removeprefix(self._prefix)]
+        return [key async for key in self._cache.keys(self._prefix + kind)]
 
     async def keep_failed(self, ttl_s: float) -> Complete | None:
         """Keeps the outcomes, so that a redrive of the failed members completes the chord. Returns them, since one may have changed."""

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from .._deliveries.outages import is_at_reserve
 from ..errors import QueueDraining, QueueFull, Refused, Unknown
-from .process import is_at_reserve
 
 # The part of an id's lifetime that a sender relies on, since clocks differ and a request takes time.
 CERTAIN_SHARE = 0.9

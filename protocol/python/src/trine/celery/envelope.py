@@ -15,6 +15,8 @@ from kombu.utils import json
 from .. import wire
 from .._cache.parts import check_size, compress
 
+_encode_json = json.JSONEncoder(separators=(",", ":")).encode
+
 
 @dataclass
 class Envelope:
@@ -44,10 +46,17 @@ class Envelope:
         return not self.task and "correlation_id" in self.properties and "reply_to" not in self.properties
 
     @property
+    def is_sent_event(self) -> bool:
+        """Whether this is the event of `task_send_sent_event`. A producer does not know the name of its exchange."""
+        return self.routing_key == "task.sent" and bool(self.exchange) and "hostname" in self.headers and not self.task
+
+    @property
     def eta(self) -> datetime | None:
         """Only the worker knows what a time without a zone means, so such a task waits there."""
+        if not (text := self.headers.get("eta")):
+            return None
         try:
-            eta = datetime.fromisoformat(self.headers.get("eta") or "")
+            eta = datetime.fromisoformat(text)
         except (TypeError, ValueError):
             return None
         return eta if eta.tzinfo else None
@@ -72,7 +81,7 @@ class Envelope:
             "second": self.may_be_second,
             "deflated": is_deflated,
         }
-        return f"{json.dumps(fields, separators=(',', ':'))}\n".encode()
+        return f"{_encode_json(fields)}\n".encode()
 
     @classmethod
     def decode(cls, body: bytes) -> Envelope:

@@ -14,8 +14,8 @@ from typing import Any
 
 from kombu import exceptions
 
+from .._deliveries.outages import lacks_room
 from ..errors import NotDone, TrineError, Unknown
-from .process import lacks_room
 
 
 class NotConnected(exceptions.ConnectionError):  # type: ignore[misc]

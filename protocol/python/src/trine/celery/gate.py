@@ -14,6 +14,7 @@ repeats at most one task for each slot.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import deque
 from collections.abc import Iterator
@@ -24,15 +25,16 @@ from celery import bootsteps, signals  # type: ignore[import-untyped]
 from celery.exceptions import WorkerShutdown  # type: ignore[import-untyped]
 from celery.worker import state  # type: ignore[import-untyped]
 
+from .._deliveries.holder import Held
+from .._deliveries.lease import CHECK_S
 from .._reporting.attempts import Activity, Reporting
 from .._reporting.permissions import decline_reason
-from .._runtime.clock import lease_time
 from .._runtime.portal import PORTAL
 from . import outcomes
-from .keeper import CHECK_S
-from .leases import Held
+from .ended_leases import EndedLeases
 from .permissions import Permissions
 from .process import LOG, client_loop
+from .rounds import Rounds
 from .slots import Slots
 
 # How long a warm shutdown waits for the pool to accept a task, beyond the time in which a new process has to come up.
@@ -46,19 +48,24 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
         super().__init__(consumer, **options)
         self._consumer = consumer
         self._channel: Any = None
-        self._slots = Slots(consumer.pool)
         self._waiting: deque[Any] = deque()
+        caller = consumer.app.connection_for_read().transport.broker.caller
+        self._rounds = Rounds(consumer, caller, has_backlog=lambda: bool(self._waiting))
+        self._slots = Slots(consumer.pool, self._rounds)
+        self._ended_leases = EndedLeases(consumer)
         # The requests that have a slot, and start once their acknowledgement is committed.
         self._acking_early: list[Any] = []
         # The finished tasks whose acknowledgement is not committed yet.
         self._acking_late: list[Held] = []
         self._is_stopping = False
-        self._reporting = Reporting(consumer.app.connection_for_read().transport.broker.caller, consumer.hostname, "python-celery")
+        self._reporting = Reporting(caller, consumer.hostname, "python-celery")
         outcomes.watch_events()
         self._permissions = Permissions(consumer.app)
         self._connect, consumer.connect = consumer.connect, self._connect_and_check
         self._loop, consumer.loop = consumer.loop, self._consume
         consumer.on_task_request = self._add
+        if consumer.app.conf.get("worker_disable_prefetch"):
+            logging.getLogger("celery.worker.consumer.tasks").addFilter(_is_true_of_trine)
         # The solo pool does not return to the loop before its task has ended.
         signals.worker_shutting_down.connect(self._stop_taking)
 
@@ -72,8 +79,12 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
         """Wraps the consumer's loop, so that no message stays behind when that ends."""
         self._channel, self._is_stopping = self._consumer.task_consumer.channel, False
         transport = self._channel.connection
-        transport.start_tasks, self._slots.wake = self._advance, transport.waker.wake
+        transport.start_tasks = self._advance
+        self._slots.wake = self._rounds.wake = self._ended_leases.wake = transport.waker.wake
+        self._rounds.open(self._advance)
         transport.report = self._reporting.add
+        if self._consumer.app.conf.get("worker_disable_prefetch") and self._channel.intake:
+            self._channel.intake.disable_prefetch(self._free_slots)
         client_loop().call_soon_threadsafe(self._reporting.start, self._activity)
         with _deferring_reset(self._consumer.hub):
             try:
@@ -84,6 +95,7 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
                 raise
             finally:
                 self._stop_taking()
+                self._rounds.close(transport.broker.caller.deadline_s)
                 self._restore_unstarted()
 
     def _activity(self) -> Activity:
@@ -93,6 +105,12 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
         queues = [transport.broker.url.prefix + name for name in names if name not in transport.filters]
         queues = list(filter(self._permissions.may_take, queues))
         return Activity(queues, self._slots.size, filter(None, map(outcomes.running_job, list(self._slots.running))))
+
+    def _free_slots(self, unsettled: set[Held]) -> int:
+        """A task with an early acknowledgement is settled while it runs. The autoscaler grows only if it sees waiting tasks."""
+        size: int = getattr(self._consumer.controller, "max_concurrency", None) or self._slots.size
+        running = {request.message.held for request in list(self._slots.running)}
+        return size - len(unsettled | running)
 
     def _add(self, request: Any) -> None:
         """Takes a task from Celery's consumer, to wait for a slot. A timer may call this from its own thread."""
@@ -104,6 +122,8 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def _advance(self) -> None:
         """Acts on new answers and finished tasks, and starts what can start. The transport calls this whenever it wakes."""
+        self._ended_leases.cancel_due()
+        self._rounds.advance(may_wait=not self._is_stopping)
         for request in [request for request in self._acking_early if request.message.held.early_ack]:
             self._act_on_answer(request)
         ended = [
@@ -116,6 +136,8 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
             self._give_back_waiting()
         else:
             self._fill_slots()
+            if intake := self._channel.intake:
+                intake.note_free_slots()
 
     def _fill_slots(self) -> None:
         early: list[Any] = []
@@ -136,10 +158,11 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
                 state.task_ready(request)
             elif not request.task.acks_late:
                 early.append(request)
-            elif held.is_due(lease_time(), 2 / 3):
+            elif not held.may_start:
                 self._waiting.appendleft(request)  # Two thirds of its lease are over, so it waits for a renewal.
                 break
             else:
+                self._ended_leases.watch(request)
                 self._slots.start(request)
         if early:
             self._acking_early += early
@@ -223,6 +246,11 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
             if request.message.held and request.message.held.early_ack:
                 _give_back(request, may_start=self._consumer.pool.active)
         self._acking_late.clear()
+
+
+def _is_true_of_trine(record: logging.LogRecord) -> bool:
+    """Celery says that it ignores `worker_disable_prefetch` on any broker but Redis."""
+    return "disable_prefetch" not in str(record.msg)
 
 
 @contextmanager

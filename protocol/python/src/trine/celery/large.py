@@ -18,16 +18,18 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from .. import wire
-from .._cache.parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
+from .._cache.parts import WRITE_S_MAX, IndexedParts
+from .._cache.references import keys_of, new_reference
 from .._client.client import Caller
 from .._client.probes import probing
+from .._deliveries.outages import lacks_room
 from .._leases.hold import ms
 from ..errors import Forbidden, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.state import UNFINISHED, One, show
 from ..placement import tag_of
 from .envelope import Envelope
-from .process import LOG, lacks_room
+from .process import LOG
 
 CONTENT_TYPE = "application/x-trine-parts"
 NO_PARTS = "the parts of this large message were deleted, or its worker lacks the permission cache:read on the keys celery-parts:*"

@@ -40,6 +40,7 @@ from kombu.utils import json
 from .. import wire
 from .._client.connection import Request
 from .._client.phrases import MOVING, NOT_STORED
+from .._deliveries.outages import RETRY_S, is_at_reserve, lacks_room
 from .._runtime.clock import lease_time
 from ..errors import ConditionFailed, NoSuchQueue, QueueFull, Refused, TooLarge, TrineError
 from ..jobs import Job, Queue
@@ -48,7 +49,7 @@ from ..jobs.reasons import cut
 from ..jobs.sending import submission
 from ..placement import Ring
 from .doubt import NEVER, Doubt, Outdated
-from .process import LOG, RETRY_S, WORKER, caller_of, is_at_reserve, lacks_room, run, run_unless_full, through_outage
+from .process import LOG, WORKER, caller_of, run, run_unless_full, through_outage
 from .send_ids import KEEP_S, KEEP_SHARED_S, SendId, borrow
 from .store import Store
 from .url import Url

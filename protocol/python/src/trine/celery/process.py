@@ -19,20 +19,21 @@ from celery import concurrency, signals  # type: ignore[import-untyped]
 
 from .._client.client import Caller, PerLoop
 from .._client.connection import Request
+from .._deliveries.outages import lacks_room, outlast_outage
 from .._runtime.portal import PORTAL
 from ..app import connect
-from ..errors import NotDone, Overloaded, QueueDraining, QueueFull, TooLarge, TrineError, Unknown
+from ..errors import NotDone, Unknown
 from .url import Url, wrong_url
 
 A = TypeVar("A")
 
 LOG = logging.getLogger("trine.celery")
-# The client has already retried until its deadline when a call fails.
-RETRY_S = 0.5
 # A node that has no room asks for a pause of at least this time. So with this deadline, the client reports the first refusal.
 SHORT_DEADLINE_S = 0.5
 HAS_SHORT_DEADLINE = ContextVar("trine_has_short_deadline", default=False)
 IS_BEAT = ContextVar("trine_is_beat", default=False)
+# Set while a worker cancels a task whose lease has ended.
+IS_CANCELLING = ContextVar("trine_is_cancelling", default=False)
 
 
 @dataclass
@@ -86,10 +87,6 @@ signals.worker_init.connect(_note_worker)
 signals.worker_process_init.connect(_note_pool_process)
 
 
-def connect_options(url: Url) -> dict[str, Any]:
-    return {"endpoints": url.endpoints, "credentials": url.credentials, "credentials_file": url.credentials_file, "tls_dir": url.tls_dir}
-
-
 class _Caller(PerLoop):
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
         if HAS_SHORT_DEADLINE.get():
@@ -101,20 +98,11 @@ class _Caller(PerLoop):
 def caller_of(url: Url) -> Caller:
     """Celery makes connections and backends for each thread and greenlet. They share this client, which reconnects after a fork."""
     try:
-        configured = connect(**connect_options(url), cache_any=True, near_bytes=0).caller
+        configured = connect(**url.adapter_options(near_bytes=0)).caller
     except (ValueError, OSError) as error:
         raise wrong_url(str(error)) from error
     assert isinstance(configured, PerLoop)
     return _Caller(configured.settings)
-
-
-def lacks_room(error: Exception) -> bool:
-    """Whether a queue, the cache or a node is full. Any other overload passes without the workers' help."""
-    return isinstance(error, (QueueFull, QueueDraining, TooLarge)) or (isinstance(error, Overloaded) and is_at_reserve(error))
-
-
-def is_at_reserve(error: TrineError) -> bool:
-    return error.reason == "short_of_space"
 
 
 def run(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:
@@ -142,14 +130,7 @@ def run_unless_full(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:
 
 
 async def through_outage(work: Callable[[], Awaitable[A]]) -> A:
-    while True:
-        try:
-            return await work()
-        except (NotDone, Unknown) as error:
-            if lacks_room(error):
-                raise  # The worker that would wait may be the one that has to make the room.
-            LOG.warning("waiting for the cluster: %s", error)
-            await asyncio.sleep(RETRY_S)
+    return await outlast_outage(work, LOG)
 
 
 def client_loop() -> asyncio.AbstractEventLoop:

@@ -32,6 +32,8 @@ KEEP_S = 3600
 KEEP_SHARED_S = wire.VISIBILITY_MS_MAX // 1000 + KEEP_S
 # All ids of a series are remembered at once, so those after this many are kept only for `KEEP_S`.
 SERIES_SHARED_MAX = 16
+# The property that carries a message's id from `prepare_message` to `basic_publish`.
+SEND_ID = "trine_send_id"
 
 
 class SendId(NamedTuple):
@@ -74,6 +76,22 @@ class SendId(NamedTuple):
             return submitted_to(enqueue.queue, answer.job)
 
         return await partitions.follow(attempt)
+
+
+NOT_NUMBERED = SendId("")
+"""Stands for the id that a message of a batch gets from a `Stream`."""
+
+
+class Stream:
+    """Ids for the batches of a producer, which last for the deduplication window of the queue at most."""
+
+    def __init__(self) -> None:
+        self._name, self._next = secrets.token_hex(8), 0
+
+    def next_ids(self, count: int) -> list[SendId]:
+        """Ids that are open together. All earlier ones have ended."""
+        first, self._next = self._next, self._next + count
+        return [SendId(f"trine:seq:{self._name}:{number:012x}:{first:012x}:00000000") for number in range(first, self._next)]
 
 
 _IDLE: dict[float, list[tuple[str, int]]] = {}

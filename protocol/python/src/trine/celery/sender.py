@@ -7,8 +7,10 @@ outage, and sends under an id that the cluster remembers for long (`send_ids`). 
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -17,15 +19,18 @@ from kombu import serialization
 from kombu.utils import json
 
 from .. import wire
+from .._deliveries.outages import lacks_room
 from ..errors import InvalidArgument, NoSuchQueue, QueueDraining, QueueFull, TrineError
 from ..jobs import Job
-from ..jobs.sending import together
 from .broker import Binding, Broker, Send, is_for_replies
 from .doubt import Doubt
 from .envelope import Envelope
 from .postponed import Postponed, Write
-from .process import LOG, WORKER, lacks_room, run_unless_full, waits_for_cluster
+from .process import LOG, WORKER, run_unless_full, waits_for_cluster
 from .send_ids import KEEP_S, SendId, borrow, is_overtaken, leave_open
+
+# How many sends of a worker are under way at once. Each leaves an id in its queue for `KEEP_S` after the process has ended.
+PIPELINED_MAX = 32
 
 
 class Sender:
@@ -58,6 +63,52 @@ class Sender:
             return
         with borrow(KEEP_S) as send_id:
             self._send_or_postpone(send._replace(id=send_id), owns_id=True)
+
+    def send_together(self, sends: Sequence[Send]) -> None:
+        """Sends messages that `can_share_commit`, in their order."""
+        if not (waits_for_cluster() or any(send.id.keep_s for send in sends)):
+            self._run(partial(self._broker.publish_many, sends))
+            return
+        # A batch cannot have ids with a lifetime. Requests that are under way together share their commits too.
+        for start in range(0, len(sends), PIPELINED_MAX):
+            self._pipeline(sends[start : start + PIPELINED_MAX])
+
+    def _pipeline(self, given: Sequence[Send]) -> None:
+        with ExitStack() as streams:
+            sends = [send if send.id.keep_s else send._replace(id=streams.enter_context(borrow(KEEP_S))) for send in given]
+            are_stored = self._run(partial(self._attempt_all, sends))
+            for original, send, is_stored in zip(given, sends, are_stored):
+                if not is_stored:
+                    self._send_or_postpone(send, owns_id=not original.id.keep_s)
+
+    async def _attempt_all(self, sends: Sequence[Send]) -> list[bool]:
+        """Tries each message once, and returns whether all its targets have it."""
+        try:
+            routes = await self._broker.routes(sends)
+        except NoSuchQueue:  # Its binding may be postponed.
+            return [False] * len(sends)
+        began = time.time()
+        attempts: dict[str, list[tuple[int, Send]]] = {}
+        for index, targets in enumerate(routes):
+            for target in targets:
+                attempts.setdefault(target, []).append((index, sends[index]))
+        stored = [0] * len(sends)
+
+        async def attempt(target: str, index: int, send: Send) -> None:
+            await self._broker.publish(target, send)
+            stored[index] += 1
+
+        async def in_order(target: str, its_sends: list[tuple[int, Send]]) -> None:
+            with suppress(TrineError):
+                # The first message goes alone: it opens the session and finds the partitions, which would reorder the others.
+                await attempt(target, *its_sends[0])
+                await asyncio.gather(*(attempt(target, *later) for later in its_sends[1:]), return_exceptions=True)
+
+        await asyncio.gather(*(in_order(target, its_sends) for target, its_sends in attempts.items()))
+        for send, targets, count in zip(sends, routes, stored):
+            if 0 < count < len(targets):
+                send.doubt.note_unknown(began)  # The targets that have it will get it again.
+        return [count == len(targets) for count, targets in zip(stored, routes)]
 
     def _send_or_postpone(self, send: Send, *, owns_id: bool) -> None:
         """owns_id: No other process makes the same send."""
@@ -111,7 +162,7 @@ class Sender:
             with borrow(KEEP_S) as send_id:
                 await self.postponed.enqueue(queue, json.dumps(_write_of(queue, notice, is_untried=False)).encode(), send_id, Doubt())
 
-        await together([partial(self._broker.revoke, task_id, postpone) for task_id in task_ids])
+        await self._broker.revoke(task_ids, postpone)
 
     def _apply(self, write: Write, job: Job | None, doubt: Doubt) -> None:
         """Makes a postponed write, which is a binding or a message."""

@@ -30,18 +30,21 @@ class Shortcut(NamedTuple):
 
     def attempt(self, request: Request[Any], doubt: Doubt | None = None) -> bool:
         """Returns True if the request has succeeded. Otherwise it may or may not have been executed."""
+        return self.answer_to(request, doubt) is not None
+
+    def answer_to(self, request: Request[Any], doubt: Doubt | None = None) -> Any:
+        """As `attempt`, but returns the answer or None."""
         if not can_block():
-            return False
+            return None
         began = time.time()
         try:
-            way_of(self.caller.of_portal(), request).request(HEADER, request)
+            return way_of(self.caller.of_portal(), request).request(HEADER, request)
         except Unavailable:
-            return False
+            return None
         except Failure as failure:
             if doubt is not None and (may_be_done(failure) or isinstance(failure.error, Unknown)):
                 doubt.note_unknown(began)
-            return False
-        return True
+            return None
 
 
 def shortcut_of(url: Url) -> Shortcut:

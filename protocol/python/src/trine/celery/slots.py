@@ -15,6 +15,7 @@ from celery.concurrency import thread  # type: ignore[import-untyped]
 from celery.exceptions import TaskRevokedError  # type: ignore[import-untyped]
 
 from . import outcomes
+from .rounds import Rounds
 
 # How often to look for tasks whose end the pool will not report.
 SWEEP_S = 1.0
@@ -23,11 +24,11 @@ SWEEP_S = 1.0
 class Slots:
     """Belongs to the consumer's thread. The pool's callbacks, which run in any thread, only append to a deque."""
 
-    def __init__(self, pool: Any) -> None:
+    def __init__(self, pool: Any, rounds: Rounds) -> None:
         self.wake: Callable[[], None] = lambda: None
         self.running: set[Any] = set()
-        """The requests that the pool has."""
-        self._pool = pool
+        """The requests that have a slot."""
+        self._pool, self._rounds = pool, rounds
         self._ended: deque[Any] = deque()
         # Passes the request from `start` to `_apply_and_watch`, which Celery calls without it.
         self._starting: Any = None
@@ -65,8 +66,10 @@ class Slots:
             self._sweep_at = time.monotonic() + SWEEP_S
             alive = {None, *self._pool.info["processes"]}
             known = {job.correlation_id for job in list(self._pool._pool._cache.values())}  # noqa: SLF001
-            ended.update(request for request in self.running if request.worker_pid not in alive or request.id not in known)
+            ended.update(request for request in self.running - self._rounds.returned if request.worker_pid not in alive or request.id not in known)
         self.running -= ended
+        for request in ended:
+            self._rounds.forget(request)
         return ended
 
     def _end(self, request: Any) -> None:
@@ -103,4 +106,5 @@ class Slots:
             # These pools make no callback after an exception. And before Celery 5.7, an acknowledgement does not wake the consumer.
             target = watched(outcomes.watch_target(request, target), None)
             options["accept_callback"] = watched(options["accept_callback"], lambda _: self.wake())
+        target = self._rounds.join(request, target, options)
         return self._apply(target, *args, **options)

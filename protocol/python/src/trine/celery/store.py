@@ -1,7 +1,7 @@
 """Stores Celery's results, chords and postponed writes in the cache: in any size, on a majority, and never evictable. All is safe to
 repeat.
 
-A value above the size limit is stored in `trine._cache.parts`, without compression.
+A value above the size limit is stored in parts, like one of `Cache`, without compression.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from .. import wire
-from .._cache.parts import Parts, keys_of, new_reference
+from .._cache.large import in_parts, look_for_parts, tidy
+from .._cache.references import needs_parts
 from .._client.client import Caller
 from .._leases.hold import ms
 from ..cache import Cache
-from ..errors import TrineError
 from ..writes import condition
 
 
@@ -28,26 +28,24 @@ class Store:
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
         self.cache = Cache(caller)
-        self.parts = Parts(caller)
 
     async def put(self, key: str, value: bytes, ttl_s: float, only_if: Any = "Anything") -> None:
         """ttl_s: 0 for no expiry."""
-        reference = b""
-        if len(value) > wire.VALUE_BYTES_MAX:
-            reference = new_reference(key, value)
-            await self.parts.write(reference, value, ms(ttl_s))
-        try:
-            await self.caller.call(write_request(key, reference or value, ttl_s, only_if), anywhere=True)
-        except TrineError as error:
-            await self.parts.undo(reference, error)
-            raise
+        if not needs_parts(value):
+            await self.caller.call(write_request(key, value, ttl_s, only_if), anywhere=True)
+            await tidy(self.caller, (key,))
+            return
+        put = wire.Put(key, value, ttl_ms=min(ms(ttl_s), wire.TTL_MS_MAX))
+        async with in_parts(self.caller, put, needs_index=False) as reference:
+            await self.caller.call(write_request(key, reference.value, ttl_s, only_if), anywhere=True)
 
     async def get(self, key: str) -> bytes | None:
-        return await self.parts.whole(await self.cache.get(key))
+        return await self.cache.get(key)
 
     async def get_many(self, keys: Sequence[str]) -> list[bytes | None]:
         found = await self.cache.get_many(keys)
-        return [await self.parts.whole(found.get(key)) for key in keys]
+        return [found.get(key) for key in keys]
 
     async def delete(self, key: str) -> None:
-        await self.cache.delete_many([key, *keys_of(await self.cache.get(key))])
+        await look_for_parts(self.caller, key)
+        await self.cache.delete_many([key])

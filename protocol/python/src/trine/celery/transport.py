@@ -10,13 +10,12 @@ import itertools
 import os
 import socket
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from operator import itemgetter
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from celery.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
 from kombu import exceptions
 from kombu.transport import base
 
@@ -24,17 +23,18 @@ from .. import wire
 from .._client.levels import LEVEL_MIN, too_old
 from .._runtime.portal import PORTAL
 from ..errors import NotDone, Unknown
+from .batch import sending_group
 from .broker import Broker
-from .channel import EXCHANGE_KINDS, Channel
+from .channel import Channel
+from .declarations import EXCHANGE_KINDS, Lifetime
 from .failures import NotConnected, Repeatable, Retries
 from .process import WORKER, run, waits_for_cluster
 from .sender import Sender
-from .url import Url, parse, with_token, wrong_url
+from .settings import Settings
+from .url import Url, with_token
 
 A = TypeVar("A")
 
-# A project that has one of these options has numbered its priorities for Redis.
-REDIS_PRIORITY_OPTIONS = {"priority_steps", "queue_order_strategy"}
 # The clusters that this process has reached.
 REACHED: set[Url] = set()
 
@@ -73,25 +73,30 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     driver_type = driver_name = "trine"
     can_parse_url = True
-    implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_KINDS)
+    implements = base.Transport.implements.extend(asynchronous=True, batch_publish=True, exchange_type=EXCHANGE_KINDS)
     connection_errors = (exceptions.ConnectionError,)
     recoverable_connection_errors = (NotConnected,)
     recoverable_channel_errors = (Repeatable,)
+    sending_group = staticmethod(sending_group)
+    """For `celery_trine`, which does not import this package."""
 
     def __init__(self, client: Any, **options: object) -> None:
         super().__init__(client, **options)
-        url = _url_of(client)
+        self.settings = Settings.of(client)
         # `inspect stats` shows a connection's host name, and hides only its password.
         client.hostname = with_token(client.hostname, "")
-        client.password = url.credentials or None
-        self.broker = Broker(url)
+        client.password = self.settings.url.credentials or None
+        self.broker = Broker(self.settings.url, self.settings)
         self.sender = Sender(self.broker)
         self.retries = Retries(client.transport_options)
-        self.visibility_s = _visibility_s(client.transport_options)
+        self.visibility_s = self.settings.visibility_s
+        self.queue_order = self.settings.queue_order
+        """From which of its queues a worker takes the next task: `round_robin`, `priority` (as listed) or `sorted` (by name)."""
         self.channels: list[Channel] = []
         self.exchange_kinds: dict[str, str] = {}
-        self.listens_to: dict[str, tuple[str, ...]] = {}
-        """For each temporary queue, the kinds of exchange for which it is a listener. Tasks must not be copied to every worker by mistake."""
+        self.lifetimes: dict[str, Lifetime] = {}
+        self.bindings: dict[str, set[tuple[str, str]]] = {}
+        """The exchanges and routing keys of the stored bindings that this connection has declared, by queue."""
         self.filters: dict[str, dict[str, set[str]]] = {}
         """The routing key patterns of each listener, by its queue and exchange."""
         self.reply_queues: dict[str, str] = {}
@@ -192,27 +197,3 @@ class Transport(base.Transport):  # type: ignore[misc]
         # A backlog of tasks must not hold up a control command, which may revoke the next of them.
         ready.sort(key=itemgetter(0), reverse=True)
         return any(channel.deliver() for _, channel in ready)
-
-
-def _url_of(client: Any) -> Url:
-    if len(client.alt) > 1:
-        raise wrong_url("one URL names all nodes, and the client fails over by itself")
-    url = parse(client.hostname or "")
-    options = client.transport_options
-    if client.ssl and not (url.tls_dir or os.environ.get("TRINE_TLS_DIR")):
-        raise wrong_url("broker_use_ssl is set, but TLS needs tls_dir")
-    return url._replace(
-        credentials=url.credentials or client.password or "",
-        prefix=url.prefix or options.get("global_keyprefix") or "",
-        priorities=url.priorities or ("redis" if REDIS_PRIORITY_OPTIONS & options.keys() else ""),
-    )
-
-
-def _visibility_s(options: Mapping[str, Any]) -> float | None:
-    seconds = options.get("visibility_timeout")
-    if seconds is None:
-        return None
-    if not isinstance(seconds, (int, float)) or not seconds >= 1:
-        raise ImproperlyConfigured(f"visibility_timeout is {seconds!r}: give a number of seconds, at least 1, or leave it out")
-    # Projects on Redis set it to days, to outlast their countdowns.
-    return min(seconds, wire.VISIBILITY_MS_MAX / 1000)

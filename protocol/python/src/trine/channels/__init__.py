@@ -1,6 +1,6 @@
 """A channel layer for Django Channels.
 
-    CHANNEL_LAYERS = {"default": {"BACKEND": "trine.channels.TrineChannelLayer", "CONFIG": {"hosts": "node1,node2,node3"}}}
+    CHANNEL_LAYERS = {"default": {"BACKEND": "trine.channels.TrineChannelLayer", "CONFIG": {"hosts": "trine://node1/node2/node3"}}}
 
 A message arrives at most once, and in the order of its sender. `router` serves the channels of consumers, which belong to one process.
 `named` serves those of `runworker`, from which any process may receive. Both put what arrives into `mailboxes`.
@@ -30,10 +30,11 @@ except ModuleNotFoundError as missing:
     raise ModuleNotFoundError("trine.channels needs Channels: pip install 'trine[channels]'", name=missing.name) from missing
 
 from .. import wire
+from .._client.url import Url
 from .._runtime.portal import PORTAL
 from .._runtime.within import within
 from ..app import connect
-from ..django.settings import check_endpoints
+from ..django.settings import url_in
 from ..errors import TrineError
 from .mailboxes import Limits, Mailboxes
 from .named import NamedChannels
@@ -61,7 +62,7 @@ class _Process(NamedTuple):
 class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     """The arguments are the layer's `CONFIG`.
 
-    hosts: The endpoints, as for `trine.connect`, or as pairs of a host and a port.
+    hosts: A URL or the endpoints, as for `trine.connect`, or as pairs of a host and a port.
     prefix: Keeps sites apart. The layer's topic is `channels.PREFIX`; by default `channels.asgi`.
     expiry: Seconds that an unread message waits in the cluster, and again in the process that has fetched it; by default 60.
     group_expiry: Seconds after which a channel leaves a group, unless it belongs to a consumer that still receives; by default 86,400.
@@ -69,6 +70,8 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     channel_capacity: Other capacities, by patterns of channel names, such as `{"thumbnails*": 1000}`.
     topic: Replaces `channels.PREFIX`, with which the names of all the layer's queues and keys begin.
     options: The other arguments of `trine.connect`.
+
+    The prefix of a URL comes before the topic, and its number after it: `trine://node1/2?prefix=shop.` has the topic `shop.channels.asgi-2`.
 
     A consumer that has received in the last second has room for 1,024 messages beyond its capacity, because messages arrive in batches.
     """
@@ -98,8 +101,9 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
             if not isinstance(text, str) or not re.fullmatch(r"[\w.:-]{0,100}", text, re.ASCII):
                 raise ImproperlyConfigured(f"the {name} of a TrineChannelLayer has up to 100 letters, digits and any of `_.:-`, unlike {text!r}")
         self._topic = topic
+        self._url = _url_in(hosts)
         try:
-            self._t = connect(_endpoints(hosts), **{"cache_any": True, **options})
+            self._t = connect(**self._url.adapter_options(**options))
         except (TypeError, ValueError) as error:
             own = "`hosts`, `prefix`, `topic`, `expiry`, `group_expiry`, `capacity`, `channel_capacity`"
             raise ImproperlyConfigured(f"the CONFIG of a TrineChannelLayer has {own} and the arguments of `trine.connect`: {error}") from error
@@ -168,7 +172,8 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         """
         pid = os.getpid()
         if pid not in self._processes:
-            topic = self._topic or f"channels.{self.prefix}"
+            of_number = f"-{self._url.number}" if self._url.number else ""
+            topic = self._url.prefix + (self._topic or f"channels.{self.prefix}") + of_number
             longest_s = wire.TTL_MS_MAX / 1000
             mailboxes = Mailboxes(Limits(min(self.expiry, longest_s), min(self.group_expiry, longest_s), self.get_capacity))
             self._processes.setdefault(pid, _Process(mailboxes, Router(self._t, topic, mailboxes), NamedChannels(self._t, topic, mailboxes)))
@@ -201,8 +206,7 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
                 PORTAL.wait(within(here.router.close(), EXIT_S))
 
 
-def _endpoints(hosts: Any) -> Any:
+def _url_in(hosts: Any) -> Url:
     if isinstance(hosts, (list, tuple)):
         hosts = [":".join(map(str, host)) if isinstance(host, (list, tuple)) else host for host in hosts]
-    check_endpoints(hosts, '"hosts": ["node1:4101", "node2:4101", "node3:4101"]')
-    return hosts or ""
+    return url_in(hosts, '"hosts": ["node1:4101", "node2:4101", "node3:4101"]')

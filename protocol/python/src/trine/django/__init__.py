@@ -1,6 +1,6 @@
 """A cache backend for Django.
 
-    CACHES = {"default": {"BACKEND": "trine.django.TrineCache", "LOCATION": "node1,node2,node3"}}
+    CACHES = {"default": {"BACKEND": "trine.django.TrineCache", "LOCATION": "trine://node1/node2/node3"}}
 
 Reads come from the client-side cache. Every write waits for a majority and may go to any node, so that a site outlives the loss of one.
 A full cache may evict the values, except counters: after an addition or a `touch`, an integer is not evictable. Sessions and the keys from
@@ -10,7 +10,7 @@ Code that uses Django's cache knows nothing of jobs and locks, so their loss sto
 
 Values are pickled, except for integers, which the cluster adds to. An integer is stored with `BIAS` on top. A number without it is an
 orphan, which counts as absent: an `incr` of version 0.5.0 or earlier could leave one if its key had just gone.
-`large` has the forms of a value above the cluster's size limit.
+`large` compresses a value above the cluster's size limit.
 """
 
 from __future__ import annotations
@@ -35,23 +35,23 @@ except ModuleNotFoundError as missing:
     raise ModuleNotFoundError("trine.django needs Django: pip install 'trine[django]'", name=missing.name) from missing
 
 from .. import wire
+from .._cache.backends import EVICT_LAST, wait_for
 from .._cache.batches import KeyWrite, delete_present, write_each
 from .._cache.fill import LOG
-from .._cache.parts import IN_PARTS
+from .._cache.large import follow_ttl, in_parts, tidy
+from .._cache.references import is_internal
 from .._cache.uncommitted_rows import sees_uncommitted_rows
+from .._client.repeating import repeated
 from .._client.routes import Backoff
-from .._leases.guards import unguarded
 from .._leases.hold import ms
-from .._runtime.portal import PORTAL
 from ..app import Trine, connect
-from ..cache import repeated
 from ..cached import MISS
-from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, TrineError, Unknown, Unreachable
+from ..errors import ConditionFailed, DeadlineExceeded, Forbidden, NotANumber, NotDone, TooLarge, TrineError, Unknown, Unreachable
 from ..writes import condition
-from .eviction import EVICT_LAST, content_type_for
-from .large import LargeValues, NotStored, is_large, shrink
+from .eviction import content_type_for
+from .large import NotStored, is_large, shrink
 from .patterns import KeyPattern
-from .settings import endpoints_and_prefix, warn_of_overlaps
+from .settings import read_location, warn_of_overlaps
 
 if TYPE_CHECKING:
     from .lock import CacheLock
@@ -65,7 +65,6 @@ COUNTER_MAX = 2**59
 BLIND_STEP_MAX = 2**40
 # Django makes a backend for each thread, and under ASGI for each request. Those with the same settings share connections and copies.
 _CLIENTS: dict[str, Trine] = {}
-_LARGE: dict[tuple[Trine, str], LargeValues] = {}
 
 
 def _is_counter(value: object) -> bool:
@@ -95,7 +94,7 @@ def _load(stored: bytes | None) -> Any:
 
 def _live(stored: bytes | None) -> bytes | None:
     """The stored value, unless it is an orphan or another program's."""
-    if not stored or stored.startswith((pickle.PROTO, IN_PARTS)):
+    if not stored or stored.startswith(pickle.PROTO):
         return stored or None
     is_counter = stored.isdigit() and len(stored) < 20 and int(stored) > BIAS // 2
     return stored if is_counter else None
@@ -135,10 +134,10 @@ class _Tolerance:
 
 
 class TrineCache(BaseCache):  # type: ignore[misc]
-    """`LOCATION` has the endpoints, and may end with a number such as `/1`, which keeps this cache apart from others. `OPTIONS` has the
-    other arguments of `trine.connect`, and two of its own.
+    """`LOCATION` has a `trine://` URL or the endpoints, and may end with a number such as `/1`, which keeps this cache apart from others.
+    `OPTIONS` has the other arguments of `trine.connect`, and two of its own.
 
-    prefix: Begins all keys, in place of that number.
+    prefix: Begins all keys, in place of that number. The prefix of a URL comes before it.
     IGNORE_EXCEPTIONS: While the cluster is unavailable, a read is a miss and a write is dropped, with a warning in the log.
 
     The default prefix is `django:`. `node1,node2,node3/2` has the prefix `django-2:`, and `/0` has the default. `clear` deletes every key
@@ -155,39 +154,31 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
-        options = {"cache_any": True, **params.get("OPTIONS", {})}
-        endpoints, self._prefix = endpoints_and_prefix(location, options)
+        options = dict(params.get("OPTIONS", {}))
+        url, self._prefix, _ = read_location(location, options)
         options.pop("prefix", None)
         self._ignores_outages = bool(options.pop("IGNORE_EXCEPTIONS", False))
-        settings = repr((endpoints, options))
+        options = url.adapter_options(**options)
+        settings = repr(options)
         if settings not in _CLIENTS:
             warn_of_overlaps()
         try:
-            self._t = _CLIENTS.get(settings) or _CLIENTS.setdefault(settings, connect(endpoints, **options))
+            self._t = _CLIENTS.get(settings) or _CLIENTS.setdefault(settings, connect(**options))
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the OPTIONS of a TrineCache are `prefix`, `IGNORE_EXCEPTIONS` and the arguments of `trine.connect`: {error}") from error
-        client_and_prefix = (self._t, self._prefix)
-        self._large = _LARGE.get(client_and_prefix) or _LARGE.setdefault(client_and_prefix, LargeValues(self._t.caller, self._prefix))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        name = self._name(key, version)
-        stored = self._near(name)
-        if stored and stored.startswith(IN_PARTS):
-            with self._tolerating("get"):
-                stored = self._whole(name, stored)
-        value = _load(stored)
+        value = _load(self._near(self._name(key, version)))
         return default if value is MISS else value
 
     def has_key(self, key: str, version: int | None = None) -> bool:
-        with self._tolerating("has_key"):
-            return self._exists(self._name(key, version))
-        return False
+        return self._near(self._name(key, version)) is not None
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         names = {self._name(key, version): key for key in keys}
         found = {}
         with self._tolerating("get_many"):
-            found = {name: self._whole(name, stored) for name, stored in self._near_many(names).items()}
+            found = {name: _live(stored) for name, stored in self._near_many(names).items()}
         return {names[name]: value for name, stored in found.items() if (value := _load(stored)) is not MISS}
 
     def set(
@@ -245,20 +236,18 @@ class TrineCache(BaseCache):  # type: ignore[misc]
     def touch(self, key: str, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name = self._name(key, version)
         with self._tolerating("touch"):
-            for got in self._attempts(name):
-                if not (stored := _live(got.value)):
-                    break
-                write = self._request(name, stored, timeout)
-                if isinstance(write, wire.Delete):
-                    return self._write_if("Present", name, None)
-                if stored.startswith(IN_PARTS):
-                    with suppress(ConditionFailed):
-                        return self._wait(partial(self._large.touch, name, stored, got, write.ttl_ms))
-                    continue
-                if stored.isdigit():
-                    # Adding 0 protects the counter from eviction. A new time to live alone would leave it evictable.
-                    self._add(name, 0)
-                return self._wait(partial(self._set_ttl, name, write.ttl_ms))
+            if not (stored := _live(self._wait(partial(self._t.cache.get, name)))):
+                return False
+            write = self._request(name, stored, timeout)
+            if isinstance(write, wire.Delete):
+                return self._write_if("Present", name, None)
+            if stored.isdigit():
+                # Adding 0 protects the counter from eviction. A new time to live alone would leave it evictable.
+                self._add(name, 0)
+            exists = self._wait(partial(self._set_ttl, name, write.ttl_ms))
+            if is_large(stored):
+                self._wait(partial(follow_ttl, self._t.caller, name))
+            return exists
         return False
 
     def incr(self, key: str, delta: Any = 1, version: int | None = None, *, ignore_key_check: bool = False) -> Any:
@@ -436,7 +425,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             after, more = "", True
             while more:
                 names, more = self._wait(partial(self._t.call, wire.ListKeys(group, start, after)))
-                yield from (name for name in names if not name.startswith(self._large.prefix))
+                yield from (name for name in names if not is_internal(name))
                 after = names[-1] if names else after
 
     def _delete_matches(self, pattern: KeyPattern) -> int:
@@ -446,7 +435,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         caller, deleted = self._t.caller, 0
         while batch := list(islice(names, wire.MULTI_MAX)):
             deleted += self._wait(partial(repeated, partial(delete_present, caller, batch), caller.deadline_s))
-            self._wait(partial(self._large.tidy, batch))
+            self._wait(partial(tidy, caller, batch))
         return deleted
 
     def _tolerating(self, operation: str) -> _Tolerance:
@@ -454,20 +443,14 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     def _wait(self, work: Callable[[], Awaitable[A]]) -> A:
         """Every request of the backend is made through this."""
-
-        async def run() -> A:
-            with unguarded():
-                return await self._t.caller.unless_down(work)
-
-        result: A = PORTAL.wait(run())
-        return result
+        return wait_for(self._t.caller, work)
 
     def _set_if_absent(self, key: str, value: Any, timeout: float | None, version: int | None, content_type: str) -> bool:
         name = self._name(key, version)
         with self._tolerating("add"):
             stored = _dump(value)
             for got in self._attempts(name):
-                if _load(self._whole(name, got.value)) is not MISS:
+                if _load(_live(got.value)) is not MISS:
                     break
                 if self._write_if("Absent" if got.value is None else got.version, name, stored, timeout, content_type=content_type):
                     return True
@@ -494,27 +477,12 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             with suppress(TrineError):
                 await self._send([self._request(name, None) for name in entries])
             raise
-        await self._large.tidy(entries)
+        await tidy(self._t.caller, small.keys() | errors.keys())
         for error in errors.values():
             if not isinstance(error, NotStored):
                 raise error
             error.warn()
         return list(errors)
-
-    def _whole(self, name: str, stored: bytes | None) -> bytes | None:
-        """The bytes to load: those of the parts if the key has a reference, and None for a miss."""
-        if stored and stored.startswith(IN_PARTS):
-            stored = self._wait(partial(self._large.whole, name, stored))
-        return _live(stored)
-
-    def _exists(self, name: str) -> bool:
-        stored, incomplete = self._near(name), None
-        while stored and stored != incomplete:
-            if not stored.startswith(IN_PARTS) or self._wait(partial(self._large.parts.exist, stored)):
-                return True
-            # A writer may have replaced the value and deleted its parts since our read. It is a miss only if the reference stays.
-            stored, incomplete = self._near(name), stored
-        return False
 
     def _near(self, name: str) -> bytes | None:
         """The stored value, read through the client-side cache."""
@@ -554,7 +522,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
     def _read_and_add(self, name: str, delta: Any, *, creates: bool) -> Any:
         """Adds to a number of any kind, and returns the sum. `MISS` if the key is missing, unless it `creates` that."""
         for got in self._attempts(name):
-            stored = self._whole(name, got.value)
+            stored = _live(got.value)
             if stored is None or (value := _load(stored)) is MISS:
                 if not creates:
                     break
@@ -603,16 +571,27 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     async def _send(self, writes: Sequence[KeyWrite], evictable: bool = True) -> None:
         caller = self._t.caller
+        await repeated(lambda: write_each(caller, writes, evictable=evictable), self._repeat_for_s(writes))
+
+    def _repeat_for_s(self, writes: Sequence[KeyWrite]) -> float:
         # The writes of `add` and `incr` are not repeated. After a lost answer, the repetition would fail its condition because of the first
         # attempt, and the caller would take that for another client's write.
         is_harmless = all(write.only_if in ("Anything", "Present") for write in writes)
-        await repeated(lambda: write_each(caller, writes, evictable=evictable), caller.deadline_s if is_harmless else 0)
+        return self._t.caller.deadline_s if is_harmless else 0
 
     async def _send_one(self, write: KeyWrite, evictable: bool = True) -> None:
         if isinstance(write, wire.Put) and is_large(write.value):
-            await self._large.put(write, lambda reference: self._send([reference]))
+            await repeated(partial(self._send_in_parts, write), self._repeat_for_s([write]))
         else:
             await self._send([write], evictable)
+            await tidy(self._t.caller, (write.key,))
+
+    async def _send_in_parts(self, put: wire.Put) -> None:
+        try:
+            async with in_parts(self._t.caller, put, evictable=True) as reference:
+                await write_each(self._t.caller, [reference], evictable=True)
+        except (TooLarge, Forbidden) as error:
+            raise NotStored(error.message) from error
 
     def _write_if(
         self,
@@ -624,13 +603,9 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         content_type: str = "",
     ) -> bool:
         """Stores a value, or for None deletes the key, on a condition. Returns whether the condition held."""
-
-        async def write() -> None:
-            await self._send_one(self._request(name, stored, timeout, only_if, content_type), evictable)
-            await self._large.tidy([name])
-
+        write = self._request(name, stored, timeout, only_if, content_type)
         try:
-            self._wait(write)
+            self._wait(partial(self._send_one, write, evictable))
         except ConditionFailed:
             return False
         return True

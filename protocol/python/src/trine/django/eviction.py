@@ -9,8 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-# The content type with which a write declares that its value is evicted last.
-EVICT_LAST = "application/x-trine-evict-last"
+from .._cache.backends import EVICT_LAST
 
 _ENGINE = "django.contrib.sessions.backends.cache"
 _PREFIX = "django.contrib.sessions.cache"

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.conf import settings  # type: ignore[import-untyped]
 from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
 
 from .._cache.fill import LOG
+from .._client.url import NUMBERED, Url, locate
 
 BACKEND = "trine.django.TrineCache"
 DEFAULT_PREFIX = "django:"
@@ -21,28 +21,37 @@ def setting(name: str, default: Any) -> Any:
     return getattr(settings, name, default) if settings.configured else default
 
 
-def check_endpoints(endpoints: object, right_form: str) -> None:
-    """A URL would pass for the name of a host that is down. The error does not quote it, because it may have a password."""
-    listed = endpoints if isinstance(endpoints, (list, tuple, set)) else [endpoints or ""]
-    if not all(isinstance(endpoint, str) and not re.search("[/@;?]", endpoint) for endpoint in listed):
-        raise ImproperlyConfigured(f"Trine takes the addresses of its nodes here, and no URL: write {right_form}")
+def url_in(endpoints: Any, right_form: str) -> Url:
+    """Reads a URL or addresses. The error does not quote them, because they may have a password."""
+    try:
+        return locate(endpoints or "")
+    except (TypeError, ValueError) as error:
+        raise ImproperlyConfigured(f"{error}. Write a URL, or {right_form}") from None
 
 
-def _split_number(location: str | Sequence[str]) -> tuple[str | Sequence[str], int | None]:
-    numbered = re.fullmatch(r"(.*)/([0-9]{1,9})", location) if isinstance(location, str) else None
-    return (numbered[1], int(numbered[2])) if numbered else (location, None)
+class Location(NamedTuple):
+    url: Url
+    prefix: str
+    """Begins all keys of the cache."""
+    is_chosen: bool
+    """Whether the settings ask for that prefix."""
 
 
-def endpoints_and_prefix(location: str | Sequence[str], options: Mapping[str, Any]) -> tuple[str | Sequence[str], str]:
-    """A number at the end of the location chooses the prefix, as it chooses a database of Redis."""
-    endpoints, number = _split_number(location)
-    check_endpoints(endpoints, '"LOCATION": "node1:4101,node2:4101,node3:4101", with "/1" at the end for cache number 1')
-    if number is not None and "prefix" in options:
+def read_location(location: str | Sequence[str], options: Mapping[str, Any]) -> Location:
+    """A number at the end of the location chooses the prefix, as it chooses a database of Redis.
+
+    The prefix of a URL comes before that and never replaces it, so that `clear` spares the keys of Celery and Channels with the same URL.
+    """
+    numbered = NUMBERED.fullmatch(location) if isinstance(location, str) else None
+    has_addresses = numbered and "://" not in location
+    right_form = '"LOCATION": "node1:4101,node2:4101,node3:4101", with "/1" at the end for cache number 1'
+    url = url_in(numbered[1], right_form)._replace(number=int(numbered[2])) if numbered and has_addresses else url_in(location, right_form)
+    if (url.number or has_addresses) and "prefix" in options:
         raise ImproperlyConfigured("a TrineCache takes a number at the end of its LOCATION or the option `prefix`: leave one of them out")
-    prefix = options.get("prefix", f"django-{number}:" if number else DEFAULT_PREFIX)
-    if not isinstance(prefix, str) or not 1 <= len(prefix.encode()) <= PREFIX_BYTES_MAX:
-        raise ImproperlyConfigured(f"the prefix of a TrineCache is a text of 1 to {PREFIX_BYTES_MAX} bytes, not {prefix!r}")
-    return endpoints, prefix
+    prefix = options.get("prefix", f"django-{url.number}:" if url.number else DEFAULT_PREFIX)
+    if not isinstance(prefix, str) or not prefix or len((url.prefix + prefix).encode()) > PREFIX_BYTES_MAX:
+        raise ImproperlyConfigured(f"the prefix of a TrineCache, with that of its URL, is a text of 1 to {PREFIX_BYTES_MAX} bytes, not {prefix!r}")
+    return Location(url, url.prefix + prefix, is_chosen=bool("prefix" in options or numbered or url.number))
 
 
 def warn_of_overlaps() -> None:
@@ -50,11 +59,8 @@ def warn_of_overlaps() -> None:
     caches = []
     for alias, cache in setting("CACHES", {}).items():
         if cache.get("BACKEND") == BACKEND:
-            location = cache.get("LOCATION", "")
-            options = cache.get("OPTIONS", {})
-            endpoints, prefix = endpoints_and_prefix(location, options)
-            is_chosen = "prefix" in options or endpoints != location  # They differ if the location has a number.
-            caches.append((alias, endpoints, prefix, is_chosen))
+            url, prefix, is_chosen = read_location(cache.get("LOCATION", ""), cache.get("OPTIONS", {}))
+            caches.append((alias, url.endpoints, prefix, is_chosen))
     for alias, endpoints, prefix, is_chosen in caches:
         for other, other_endpoints, other_prefix, _ in caches:
             overlaps = other != alias and other_endpoints == endpoints and other_prefix.startswith(prefix)

@@ -68,6 +68,7 @@ class Block:
         """Reports the job. Returns whether the body's exception is suppressed, as `__exit__` does."""
         if self._claim.steps:
             await self._claim.steps.finish(body_error)
+            await self._claim.try_to_flush_events()
         guard.end()
         error = self._claim.ending(body_error)
         try:

@@ -11,15 +11,16 @@ import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from .. import wire
 from .._client.call import AWAY_S, FOUND_AWAY
 from .._client.client import Caller
 from .._client.levels import needs_upgrade
 from .._leases.hold import Hold
+from .._runtime.clock import lease_time
 from .._runtime.within import within
-from ..errors import InvalidArgument, Refused, TrineError
+from ..errors import InvalidArgument, NotInFlight, Refused, StaleReceipt, TrineError, error_of
 from .limits import DEFAULTS, Limits
 from .outages import OUTAGE_ERRORS, through_outage, unserved_calls
 from .reasons import cut
@@ -28,6 +29,25 @@ from .state import CANCELLED, await_cancel
 
 if TYPE_CHECKING:
     from .steps import Steps
+    from .steps.known import KnownSteps
+
+
+class Host(Protocol):
+    """What a job's steps need of the worker that runs it."""
+
+    @property
+    def known_steps(self) -> KnownSteps: ...
+
+    @property
+    def keep_ms(self) -> int:
+        """How long the task keeps its result."""
+
+    def may_wait_for(self, queue: str) -> bool:
+        """Whether the job should keep its slot for a moment, while a job that it has called runs in this queue."""
+
+    def restart_timeout(self, extra_s: float) -> None: ...
+
+    def note_emitted(self) -> None: ...
 
 
 async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
@@ -78,6 +98,8 @@ class Claim:
         self._steps: weakref.ref[Steps] | None = None
         # A new step is stored, so the cluster counts this delivery as the first attempt.
         self.has_advanced = False
+        # The function has asked for its saved progress, so what it saves is a bookmark, and not only for display.
+        self.has_read_progress = False
         # The task has been told that this is not the last attempt.
         self.expects_retry = False
         # The keys of the members' results that were read, which the acknowledgement deletes.
@@ -86,11 +108,14 @@ class Claim:
         self.is_asked_beside_suspect = False
         # A worker sets them, in case the message has none of its own.
         self.limits: Limits | None = None
+        # A worker sets it while the function has the job.
+        self.host: Host | None = None
+        # The number of the last save of its progress.
+        self._save_number = 0
         # Tells when the worker's supervisor has last renewed the delivery.
         self.renewed_elsewhere: Callable[[], float] | None = None
 
-    # Many jobs are acknowledged at once and need neither of these two.
-
+    # Many jobs are acknowledged at once and do not need it.
     @cached_property
     def hold(self) -> Hold:
         made = Hold(f"job {self.delivery.id} of '{self.queue}'", self.extend, self.taken, self.visibility_ms, self.renewed_elsewhere)
@@ -101,7 +126,7 @@ class Claim:
         hold: Hold = self.__dict__.setdefault("hold", made)
         return hold
 
-    @cached_property
+    @property
     def record(self) -> Record:
         return Record(self.caller, self.queue, self.delivery.id)
 
@@ -172,6 +197,33 @@ class Claim:
             self.has_met_outage = True
             raise
 
+    async def save_progress(self, value: bytes, keep_ms: int, part: str | None) -> None:
+        """part: The `step` of the events that a bookmark keeps."""
+        # A request that has timed out may arrive after the next one, which it must not undo. The numbers come from the machine's clock,
+        # because another process may have had this delivery before.
+        self._save_number = max(self._save_number + 1, int(lease_time() * 1_000_000))
+        try:
+            await self.caller.call(wire.SaveProgress(self.queue, self.receipt, value, keep_ms, self._save_number, part))
+        except (StaleReceipt, NotInFlight) as refused:
+            self.note(refused)
+            self.hold.lose(str(refused))
+            raise self.hold.lost() from refused
+
+    @property
+    def has_emitted(self) -> bool:
+        steps = self._steps() if self._steps else None
+        return steps is not None and steps.history.emitter is not None
+
+    async def flush_events(self) -> None:
+        """Stores the job's events before a report ends the delivery. Raises the error that prevents that."""
+        if steps := self.steps:
+            await steps.flush()
+
+    async def try_to_flush_events(self) -> None:
+        """The same where the attempt fails in any case, or `ending` has the error."""
+        with suppress(Exception):
+            await self.flush_events()
+
     async def finds_outage(self) -> bool:
         """Whether the cluster was away during this delivery, or is now."""
         if not self.has_met_outage:
@@ -221,8 +273,16 @@ class Claim:
             if needs_upgrade(error):
                 raise
             return False
-        self.drop_bookmark()
         return True
+
+    async def finish_item(self, result: str) -> None:
+        """Acknowledges a job of a map with a result that only the map gets."""
+        await self.flush_events()
+        with self.hold.ending():
+            finished = await self.caller.call(wire.FinishItems(self.queue, [self.receipt], [result]))
+            if finished.refused:
+                raise error_of(finished.refused[0].error)
+            self.end()
 
     def ending(self, error: BaseException | None, *, may_commit: bool = False) -> BaseException | None:
         """What the attempt ends with. A step that has halted the job decides that, whatever the function has caught."""
@@ -258,11 +318,5 @@ class Claim:
         # Reading a cached property would create it.
         if "hold" in self.__dict__:
             self.hold.stop()
-        if "record" in self.__dict__ and self.record.inherited and outcome == "done":
-            self.caller.spawn(self.record.inherited.remove())
         if self.read_results and outcome == "done":
             self.caller.spawn(remove_records(self.caller, self.read_results))
-
-    def drop_bookmark(self) -> None:
-        if "record" in self.__dict__ and self.record.version:
-            self.caller.spawn(self.record.remove())

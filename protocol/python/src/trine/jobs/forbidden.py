@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar, overload
 
+from .. import wire
 from .._client.client import Caller
 from .._client.probes import IS_PROBING, probing
 from ..errors import Forbidden
@@ -39,3 +41,23 @@ async def if_permitted(caller: Caller, what: tuple[str, str], call: Callable[[],
         # The copy has no traceback, which would keep the caller alive for as long as the error is remembered.
         refused[what] = (time.monotonic() + REMEMBER_S, Forbidden(*error.args))
         raise
+
+
+@overload
+async def read_job_data(caller: Caller, request: wire.ReadEvents, wait_s: float = 0) -> wire.EventsRead: ...
+
+
+@overload
+async def read_job_data(caller: Caller, request: wire.ReadJobValue, wait_s: float = 0) -> wire.JobValueRead: ...
+
+
+async def read_job_data(caller: Caller, request: wire.ReadEvents | wire.ReadJobValue, wait_s: float = 0) -> Any:
+    """Asks with the permissions of a job's sender, or else with those of its consumer. The error names the former."""
+    try:
+        return await if_permitted(caller, (request.queue, "job data"), partial(caller.call, request, wait_s))
+    except Forbidden as of_sender:
+        as_consumer = partial(caller.call, request._replace(as_consumer=True), wait_s)
+        try:
+            return await if_permitted(caller, (request.queue, "take"), as_consumer, is_probe=False)
+        except Forbidden:
+            raise of_sender from None

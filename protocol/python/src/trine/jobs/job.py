@@ -1,6 +1,6 @@
 """`Job`: one delivery of a message, and what its consumer can do with it.
 
-This is the public class. The delivery's state is in `claim`, its bookmark and result in `record`, its `with` block in `block`, and its
+This is the public class. The delivery's state is in `claim`, its result in `record`, its `with` block in `block`, and its
 durable steps in `steps`.
 """
 
@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, S
 from contextlib import nullcontext
 from datetime import datetime, timezone
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from .. import wire
 from .._cache.ephemeral import on_purpose, own_grant, under_own_grant
@@ -21,7 +21,7 @@ from .._leases.conditions import LEFT_OUT, check_conditions
 from .._leases.guards import unguarded
 from .._leases.hold import Duration, ms
 from .._leases.scope import Scope, Scoped, scope_of
-from ..errors import OutcomeUnknown, StaleReceipt, TrineError
+from ..errors import OutcomeUnknown, TrineError
 from ..locks import Held, if_token_of
 from ..placement import tag_of
 from ..values import Kind, read_stored
@@ -30,17 +30,21 @@ from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
 from .block import Block
 from .claim import Claim, give_back
-from .joins import CALLER_HEADER, Member, Prepared, keep_of_result, members_of
+from .joins import CALLER_HEADER, ITEM_HEADER, Member, Prepared, in_places, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
+from .outcome import Outcome
 from .partitions import Partitions, sent_to
 from .reasons import cut
-from .record import BOOKMARK, RESULT, key_of, previous_ids
+from .record import RESULT, key_of
 from .sending import partition_key
 from .state import NoResult
-from .steps import Parallel, Step, Steps
+from .steps import Map, Parallel, Step, Steps
+from .steps.emitter import encode_event
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
+
+    from ..tasks import Sender, Task
 
 A = TypeVar("A")
 
@@ -135,26 +139,49 @@ class Job(Scoped[None]):
 
     async def bookmark(self, default: Any = None) -> Any:
         """The bookmark that this or an earlier worker of the message saved last, as the type of `default`; `default` if nobody has saved anything."""
-        saved = await self.claim.record.read(BOOKMARK)
-        if saved is None:
+        saved = await self.claim.caller.call(wire.ReadJobValue(self.queue, self.id, "Progress", as_consumer=True))
+        self.claim.has_read_progress = True
+        if saved.value is None:
             # If another worker has finished the job, this one must not begin it again.
             self.check()
-            saved = await self.claim.record.inherit(previous_ids(self.headers))
-        return default if saved is None else read_stored(json.loads(saved), Kind(type(default)))
+            return default
+        return read_stored(json.loads(saved.value), Kind(type(default)))
 
-    async def save(self, bookmark: object, *, keep: Duration = 604_800) -> None:
+    async def save(self, bookmark: object, *, keep: Duration = 0) -> None:
         """Stores how far the work has come, on a majority of the nodes. Raises `Lost` if the job is another's by now.
         Nothing is stored after another worker has got the job.
 
-        keep: The bookmark is deleted after the acknowledgement, or after this time, by default a week; 0 for no limit.
+        If this attempt has read `bookmark`, the next one will go on from here too. So the events that were emitted so far are stored first, and
+        no `restart` voids them.
+
+        keep: The bookmark is deleted with the job, or after this time; 0 for no limit.
         """
         self.check()
-        try:
-            await self.claim.record.save(self.claim.named, dump(bookmark), keep)
-        except StaleReceipt as refused:
-            self.claim.note(refused)
-            self.claim.hold.lose(str(refused))
-            raise self.claim.hold.lost() from refused
+        value, part = dump(bookmark), None
+        if self.claim.has_read_progress:
+            part = await self.claim.steps.flush_part() if self.claim.steps else ""
+        await self.claim.save_progress(value, ms(keep), part)
+
+    async def emit(self, value: object) -> None:
+        """Appends a value to the job's stream, which `Task.events` follows. It is written as JSON, like the result of a step, and may have
+        1 MiB. Raises `Lost` if the job is another's by now.
+
+        The call returns before the event is stored, unless 4,096 events or 4 MiB are waiting. The events are stored before the next step,
+        and before the job ends. If the cluster refuses them, the attempt fails.
+
+        A replay does not repeat the events of earlier runs. If a step's function runs again, readers get a `restart` for its events.
+        """
+        await self._steps.emit(encode_event(value))
+
+    async def patched(self, name: str) -> bool:
+        """Whether this job takes the new way at a change of its task. It is False for a job that had gone beyond this point before the
+        change was deployed, and otherwise True. The answer is stored as a step, so it is the same in every run and in each round of a loop.
+
+        Ask before the branches of `gather` or `first` begin. A branch may only ask again.
+
+        Keep the old way in the task until the jobs that need it have ended.
+        """
+        return await self._steps.patched(name)
 
     @overload
     async def step(self, name: str | Step, function: Callable[..., Coroutine[Any, Any, A]], /, *args: Any, **kwargs: Any) -> A: ...
@@ -208,9 +235,42 @@ class Job(Scoped[None]):
         """A step that waits like `sleep`, for the signal with this name. Returns the signal's value, or raises `TimeoutError`."""
         return await self._steps.wait("Wait", name, {"Wait": wire.TTL_MS_MAX if timeout is None else ms(timeout)})
 
-    async def call(self, name: str, called: Prepared) -> Any:
-        """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none."""
-        return await self._steps.call(name, called, called.result)
+    async def call(self, name: str, called: Prepared, *, detached: bool = False) -> Any:
+        """A step that sends a job once, waits like `sleep`, and returns that job's result. Raises `Dead` or a `NoResult` if it has none.
+
+        A worker waits up to a second for the result before it suspends the job. The task's timeout starts again in either case.
+
+        The called job gets this job's tenant and priority, unless it has its own.
+
+        detached: The called job goes on if this one is cancelled or purged. Otherwise that cancels it too.
+        """
+        return await self._steps.call(name, called, detached)
+
+    @overload
+    async def map(
+        self, name: str, task: Task[Any, Any, Coroutine[Any, Any, A]], items: Iterable[Any], *, at_once: int | None = None, detached: bool = False
+    ) -> list[Outcome[A]]: ...
+
+    @overload
+    async def map(self, name: str, task: Task[Any, Any, A], items: Iterable[Any], *, at_once: int | None = None, detached: bool = False) -> list[Outcome[A]]: ...
+
+    @overload
+    async def map(self, name: str, task: Sender[Any], items: Iterable[Any], *, at_once: int | None = None, detached: bool = False) -> list[Outcome[Any]]: ...
+
+    async def map(
+        self, name: str, task: Task[Any, Any, Any] | Sender[Any], items: Iterable[Any], *, at_once: int | None = None, detached: bool = False
+    ) -> list[Outcome[Any]]:
+        """A step that runs a task once for each item, waits like `sleep`, and returns the outcomes in the order of the items. A job that is
+        dead or cancelled has an `Outcome` with its error.
+
+        The jobs get this job's tenant and priority, unless they have their own. The task's unique key does not apply.
+
+        task: A task of any queue, or `task.options(...)`.
+        items: Up to 100,000. Each is the task's one argument. They have to be the same in every run, so compute them in a step if they may change.
+        at_once: At most so many of the jobs run at a time.
+        detached: The jobs go on if this one is cancelled or purged. Otherwise that cancels them too.
+        """
+        return await Map(self._steps, name, task, items, at_once, detached).take()
 
     async def gather(self, *branches: Awaitable[Any] | Callable[[], Any], return_exceptions: bool = False) -> list[Any]:
         """`asyncio.gather` for branches that may wait: the job is suspended once each has ended or waits. A synchronous task gives functions
@@ -235,9 +295,19 @@ class Job(Scoped[None]):
         """The members that this follow-up has waited for, in their order, each with its state."""
         return await members_of(self.claim.caller, self.queue, self.id)
 
-    async def results(self) -> list[Any]:
-        """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none."""
-        done = [member for member in await self.members() if member.state == "Done"]
+    @overload
+    async def results(self, *, keep_places: Literal[False] = False) -> list[Any]: ...
+
+    @overload
+    async def results(self, *, keep_places: Literal[True]) -> list[Outcome[Any]]: ...
+
+    async def results(self, *, keep_places: bool = False) -> list[Any]:
+        """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none.
+
+        keep_places: Returns an `Outcome` for each member, in which one that is not done has its error.
+        """
+        members = await self.members()
+        done = [member for member in members if member.state == "Done"]
         groups = await self.claim.caller.groups()
         keys = [key_of(member.queue, member.id, groups) for member in done]
         found = []
@@ -246,7 +316,7 @@ class Job(Scoped[None]):
                 raise NoResult(f"member {member.id} in '{member.queue}' is done, and has no result: its task needs `keep`")
             found.append(json.loads(got.value))
         self.claim.read_results = keys
-        return found
+        return await in_places(self.claim.caller, members, found) if keep_places else found
 
     async def ack(
         self,
@@ -269,11 +339,13 @@ class Job(Scoped[None]):
         keep: The result expires after this time; 0 for no limit.
         """
         check_conditions(if_token=if_token, if_delivery=if_delivery, release=release)
+        await self.claim.flush_events()
         if result is not ...:
             if write:
                 raise ValueError("one step writes one key: give `write` or `result`, not both")
             is_plain = not (if_token or if_delivery or release)
-            if is_plain and CALLER_HEADER in self.headers and await self.claim.finish_call(dump(result).decode()):
+            is_called = CALLER_HEADER in self.headers and ITEM_HEADER not in self.headers
+            if is_plain and is_called and await self.claim.finish_call(dump(result).decode()):
                 return
             write = Set(await self.claim.record.key(), dump(result), keep_of_result(self.attributes.headers, keep), content_type=RESULT)
         if release or write or if_delivery:
@@ -289,11 +361,10 @@ class Job(Scoped[None]):
         else:
             await self.claim.caller.call(wire.Ack(self.claim.queue, {"Receipt": self.claim.receipt}, if_token_of(if_token)))
             self.claim.end()
-        if result is ...:
-            self.claim.drop_bookmark()
 
     async def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
         """Returns the message to the queue, for another attempt after `delay`, or after the back-off of the message or the queue."""
+        await self.claim.try_to_flush_events()
         decided: tuple[bool, int | None] | None = self.claim.steps.control.next_attempt() if self.claim.steps else None
         if self.claim.limits:
             reason = reason or "returned by its task"
@@ -307,6 +378,7 @@ class Job(Scoped[None]):
 
     async def reject(self, reason: str = "") -> None:
         """Marks the message dead, because nobody can process it."""
+        await self.claim.try_to_flush_events()
         await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, None, cut(reason), reject=True))
         self.claim.reason = reason
         self.claim.end("rejected")
@@ -317,6 +389,7 @@ class Job(Scoped[None]):
         hold: Also holds the jobs that share its limit for that time, as after a 429. Without a limit these are the jobs of its key, else those
             of its tenant in a fair queue, else all.
         """
+        await self.claim.flush_events()
         if self.claim.steps:
             await self.claim.steps.prepare_snooze(self.claim.steps.control.branch)
         await self.claim.caller.call(wire.Snooze(self.queue, self.claim.receipt, ms(delay), hold))
@@ -351,9 +424,9 @@ class Job(Scoped[None]):
             enqueued = await self._hand_off(addressed, headers, written, release, if_delivery)
             return enqueued and sent_to(addressed.queue, enqueued)
 
+        await self.claim.flush_events()
         enqueued = await with_headers(queue, [enqueue.body], options, lambda headers: partitions.follow(partial(attempt, headers)))
         assert enqueued
-        self.claim.drop_bookmark()
         return enqueued
 
     async def _hand_off(

@@ -15,7 +15,7 @@ from .._client.client import Caller
 from .._client.probes import probing
 from ..errors import Forbidden, InvalidArgument, OutcomeUnknown, QueuePartitioned, TooLarge, TrineError
 from .partitions import NO_ID, Partitions, count_of, partition_names, probe
-from .settings import limits_to_settings
+from .settings import limits_to_settings, targets_to_settings
 
 A = TypeVar("A")
 
@@ -74,9 +74,9 @@ async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Seque
     if shown and shown.line.flow != "Open":
         for name in added:
             await caller.call(wire.SetFlow(name, shown.line.flow))
-    if shown and shown.profile and shown.profile.dead_to:
+    if shown and shown.profile and (targets := targets_to_settings(shown.profile)):
         for name in added:
-            await caller.call(wire.Amend(name, [{"DeadTo": shown.profile.dead_to}]))
+            await caller.call(wire.Amend(name, targets))
     declared = await caller.call(wire.Declare(queue, policy))
     for name in removed:
         await caller.call(wire.Undeclare(name))

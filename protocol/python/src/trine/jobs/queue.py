@@ -19,7 +19,7 @@ from .._leases.conditions import LEFT_OUT, check_conditions
 from .._leases.hold import Duration, ms
 from .._runtime.clock import lease_time
 from .._runtime.unawaited import must_be_awaited
-from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
+from ..errors import InvalidArgument, Lost, NotColocated, NotDone, Refused, TrineError, Unknown
 from ..locks import Held
 from ..values import write
 from ..values.bodies import to_bytes
@@ -28,6 +28,7 @@ from . import manage
 from .acks import acknowledge
 from .batches import Outgoing, send_many
 from .claim import give_back
+from .events import JobEvent
 from .job import Job, give_back_all
 from .joins import Join, OnCancelled, OnDead, Prepared, send_join
 from .manage import Message
@@ -121,6 +122,7 @@ class Queue:
         *,
         on_dead: OnDead = "fail",
         on_cancelled: OnCancelled = "fail",
+        detached: bool = False,
         if_token: Held = LEFT_OUT,
         if_delivery: Job = LEFT_OUT,
         keep: Duration | None = None,
@@ -132,11 +134,14 @@ class Queue:
         members: What `prepare` returned, of this queue or of one with its `{tag}`.
         on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
         on_cancelled: The same for a member that is cancelled, purged or dropped, without `"wait"`.
+        detached: The members go on if the follow-up is cancelled or purged. Otherwise that cancels them.
+
+        A member gets the follow-up's tenant and priority, unless it has its own.
         """
         check_conditions(if_token=if_token, if_delivery=if_delivery)
         check_unique_key(options)
         job = submission(self._name, to_bytes(body), keep, options, if_token, if_delivery)
-        return await send_join(self._partitions, job, options, Join.of(self._name, members, on_dead, on_cancelled))
+        return await send_join(self._partitions, job, options, Join.of(self._name, members, on_dead, on_cancelled, detached))
 
     async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> Any:
         """Waits for what a worker gives to `ack(result=...)`. Raises `TimeoutError` if the job is unfinished by then, and `Dead` if it is dead.
@@ -152,6 +157,16 @@ class Queue:
         """The bookmark of a message; None before the first `save`, and when the job is done."""
         return await self._one(sent).progress()
 
+    async def events(self, sent: Which, after: int = 0) -> AsyncIterator[JobEvent]:
+        """Follows what a job emits, until an event of the kind `"end"` tells how it has ended. It waits for a job that has not begun, and
+        goes on through failovers and outages. The stream stays for the job's `keep`, and for at least ten minutes after its end.
+
+        sent: As for `result`.
+        after: The offset of the last event that you have; 0 to read from the start.
+        """
+        async for event in self._one(sent).events(after):
+            yield event
+
     async def state(self, sent: Which) -> JobStatus:
         """Where a job is and why, with its progress. `sent` is as for `result`."""
         return await self._one(sent).status()
@@ -159,6 +174,8 @@ class Queue:
     async def cancel(self, sent: Which) -> bool:
         """Removes a job, also one that has moved to another queue. Its worker is told, and its late writes are refused. Returns False if the
         job has ended in another way, or is unknown.
+
+        The jobs that it has called or mapped, and its members, are cancelled with it at any depth, unless they are `detached`.
         """
         return await self._one(sent).change(wire.CancelJob)
 
@@ -197,6 +214,7 @@ class Queue:
         jobs = jobs if atomic else list(dict.fromkeys(jobs))  # the cluster would call the second mention a lost job
         if atomic and len(queues) > 1:
             raise NotColocated(f"the jobs are from {' and '.join(sorted(queues))}: acknowledge those of each by themselves")
+        await _flush_events(jobs)
         refused = []
         step = len(jobs) if atomic else wire.BATCH_MAX
         for queue in queues:
@@ -217,6 +235,7 @@ class Queue:
         if not 0 < len(jobs) <= wire.BATCH_MAX or any(job.queue != self._name for job in jobs):
             await self.ack_many(jobs)
             return await self.get_many(count, wait=wait, visibility=visibility)
+        await _flush_events(jobs)
         errors, taken = await self._taker.exchange([job.claim.receipt for job in jobs], count, visibility, "")
         _settle(jobs, errors)
         return taken or await self.get_many(count, wait=wait, visibility=visibility)
@@ -469,10 +488,20 @@ class Taker:
         await asyncio.gather(give_back_all(jobs), *map(return_won, taking), return_exceptions=True)
 
 
+async def _flush_events(jobs: Sequence[Job]) -> None:
+    for job in jobs:
+        if job.claim.has_emitted:
+            try:
+                await job.claim.flush_events()
+            except Lost as lost:
+                # The cluster has refused the receipt, and will refuse the acknowledgement too. After an outage, it might accept that.
+                if not isinstance(lost.__cause__, Refused):
+                    raise
+
+
 def _settle(jobs: Sequence[Job], errors: dict[int, TrineError]) -> list[Job]:
     """Ends the jobs that were acknowledged, and returns the others."""
     for index, job in enumerate(jobs):
         if index not in errors:
             job.claim.end()
-            job.claim.drop_bookmark()
     return [jobs[index] for index in errors]

@@ -9,7 +9,7 @@ from typing import Any, get_args
 from .. import wire
 from .._leases.hold import ms
 from .options import back_off_to_wire
-from .table import LIMITS, LimitBy, Settings
+from .table import LIMITS, JobEnd, LimitBy, Settings
 
 UNITS_MS = {
     "s": 1000, "sec": 1000, "second": 1000,
@@ -46,8 +46,14 @@ def _value_to_wire(name: str, value: Any) -> Any:
         return back_off_to_wire(value)
     if name in ("weights", "weight") and isinstance(value, Mapping):
         return [wire.TenantWeight(*weight) for weight in value.items()]
-    if name == "dead_to" and value is None:
+    if name in ("dead_to", "events_to") and value is None:
         return ""
+    if name == "events":
+        if isinstance(value, str):
+            raise TypeError(f"`events` is a list of states, such as [{value!r:.100}]")
+        for state in value:
+            check_case("an event", state, JobEnd)
+        return [state.capitalize() for state in value]
     if name == "limit_by":
         check_case(name, value, LimitBy)
         return value.capitalize()
@@ -72,6 +78,14 @@ def settings_to_wire(fields: Mapping[str, Any]) -> list[wire.Setting]:
         converted = _value_to_wire(name, value)
         values = converted if name == "weight" else [converted]  # Each tenant's weight is a setting of its own.
         settings += [{_case_of(name): one} for one in values]
+    return settings
+
+
+def targets_to_settings(profile: wire.Profile) -> list[wire.Setting]:
+    """The settings by which another queue sends its dead messages and the ends of its jobs to the same places."""
+    settings: list[wire.Setting] = [{"DeadTo": profile.dead_to}] if profile.dead_to else []
+    if profile.events:
+        settings += [{"EventsTo": profile.events.to}, {"Events": profile.events.states}]
     return settings
 
 

@@ -1,6 +1,6 @@
-"""Finds one job, and reads or changes it: the work behind `Queue.state`, `result`, `progress`, `cancel`, `run_now` and `signal`.
+"""Finds one job, and reads or changes it: the work behind `Queue.state`, `result`, `progress`, `events`, `cancel` and `signal`.
 
-A job is named by what `send` returned, by its id or by its unique key. Its queue knows its state, while its bookmark and its result are in
+A job is named by what `send` returned, by its id or by its unique key. Its queue knows its state, while its result is in
 a cache key (see `record`). A client may lack the permission for either, so each method makes do with what it can read.
 """
 
@@ -10,7 +10,7 @@ import asyncio
 import json
 import math
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
@@ -24,9 +24,10 @@ from .._leases.hold import Duration, ms
 from .._runtime.within import within
 from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
 from ..placement import partition
-from .forbidden import if_permitted
+from .events import JobEvent, follow
+from .forbidden import if_permitted, read_job_data
 from .partitions import Partitions, Sent, sent_to
-from .record import BOOKMARK, RESULT, Record, dead
+from .record import Record, dead
 
 A = TypeVar("A")
 
@@ -75,7 +76,7 @@ class JobStatus(NamedTuple):
     replaced_by: The id of the job that has replaced it.
     join: For a join, the numbers of its `members`, and of those that are `sent`, `unfinished`, `dead` and `done`.
     moved_to: The `queue` that it has moved to, and its `id` there.
-    steps: Its steps, each with `name`, `kind` and `state`.
+    steps: Its steps, at most the last 1,000, each with `name`, `kind` and `state`.
     """
 
     state: wire.JobState
@@ -106,7 +107,7 @@ async def show(
 
 async def result_of(caller: Caller, queue: str, shown: wire.JobShown) -> bytes | None:
     """The result that has come with the state, or else that in the job's record. Only reading the record reports a missing permission."""
-    return shown.result if shown.result is not None else await Record(caller, queue, shown.id).read(RESULT)
+    return shown.result if shown.result is not None else await Record(caller, queue, shown.id).read()
 
 
 async def await_end(
@@ -198,10 +199,12 @@ class One:
                 shown = shown._replace(moves=there.moves)
         return queue, shown
 
-    async def _record(self) -> Record:
+    async def _known_record(self) -> Record:
         if isinstance(self._which, int):
             return Record(self._caller, self._queue, self._which)
         queue, shown = await self.show()
+        if not shown.id:
+            raise UnknownJob(f"no job of '{self._queue}' holds the unique key '{self._which}'")
         return Record(self._caller, queue, shown.id)
 
     async def change(self, command: Callable[[str, wire.WhichJob], Request[Any]]) -> bool:
@@ -231,17 +234,25 @@ class One:
             raise answer
         return answer
 
-    async def progress(self) -> Any:
+    async def events(self, after: int) -> AsyncIterator[JobEvent]:
+        if isinstance(after, bool) or not isinstance(after, int) or not 0 <= after < 2**64:
+            raise ValueError(f"`after` is the offset of the last event that you have, or 0, not {after!r:.100}")
+        record = await self._known_record()
         try:
-            with probing():
-                queue, shown = await self.show()
-        except (Forbidden, ValueError):  # The state is not to be had. The record is enough, unless the job has moved.
-            record = await self._record()
-            saved = await record.read(BOOKMARK)
-        else:
-            record = Record(self._caller, queue, shown.id)
-            saved = await record.read(BOOKMARK) or await record.inherit(shown.moves.earlier if shown.moves else ())
-        return None if saved is None else json.loads(saved)
+            async for event in follow(self._caller, record.queue, record.job_id, after):
+                yield event
+        except QueuePartitioned as refusal:
+            raise ambiguous(self._queue) from refusal
+
+    async def progress(self) -> Any:
+        return await self._progress_of(*await self.show())
+
+    async def _progress_of(self, queue: str, shown: wire.JobShown) -> Any:
+        has_moved = bool(shown.moves and shown.moves.to)
+        if shown.state not in (*UNFINISHED, "Dead") and not has_moved:
+            return None
+        saved = await read_job_data(self._caller, wire.ReadJobValue(queue, shown.id, "Progress"))
+        return None if saved.value is None else json.loads(saved.value)
 
     async def status(self) -> JobStatus:
         queue, shown = await self.show()
@@ -252,21 +263,15 @@ class One:
             reason = (message.dead.note or message.dead.reason) if message.dead else ""
             status = status._replace(attempt=message.deliveries, consumer=message.consumer, reason=reason)
         with probing(), suppress(Forbidden):  # A client without permissions for the cache still sees the state.
-            record = Record(self._caller, queue, shown.id)
-            got = await if_permitted(self._caller, (queue, "record"), record.get)
-            if got.value is None and shown.moves and (saved := await record.inherit(shown.moves.earlier)):
-                return status._replace(progress=json.loads(saved))
-            if got.value is not None and got.content_type == BOOKMARK:
-                return status._replace(progress=json.loads(got.value))
-            if got.value is not None and got.content_type == RESULT and shown.state == "Gone":
+            if shown.state != "Gone":
+                return status._replace(progress=await self._progress_of(queue, shown))
+            if await if_permitted(self._caller, (queue, "record"), Record(self._caller, queue, shown.id).read) is not None:
                 return status._replace(state="Done", summary="it is done")
         return status
 
     async def result(self, timeout: Duration | None) -> Any:
         until = math.inf if timeout is None else time.monotonic() + ms(timeout) / 1000
-        record = await self._record()
-        if not record.job_id and isinstance(self._which, str):
-            raise UnknownJob(f"no job of '{self._queue}' holds the unique key '{self._which}'")
+        record = await self._known_record()
         try:
             with probing():
                 shown = await await_end(self._caller, record.queue, record.job_id, until, with_result=True)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Literal, TypeAlias, TypedDict
 
 from .. import wire
 from .._leases.hold import Duration
 
 LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
+JobEnd: TypeAlias = Literal["dead", "cancelled", "done"]
 
 # The settings that are no part of a policy, each with its field in `wire.QueueLimits`.
 LIMITS = {"rate": "rate", "in_flight_max": "in_flight_max", "limit_by": "by", "dead_ms_max": "dead_ms_max", "burst": "burst"}
@@ -41,6 +42,8 @@ class Settings(TypedDict, total=False):
     burst: The deliveries that a rate lets go at once after an idle time; by default 1.
     weight: The weights of some tenants; the others stay.
     dead_to: The declared queue to which dead messages move; None if they stay. Only `amend` takes it.
+    events_to: The topic or queue that gets a message whenever a job ends; None for none. Only `amend` takes it.
+    events: The ends that are published there; by default all. Only `amend` takes it.
     """
 
     max_deliveries: int
@@ -63,3 +66,5 @@ class Settings(TypedDict, total=False):
     burst: int
     weight: Mapping[str, int]
     dead_to: str | None
+    events_to: str | None
+    events: Sequence[JobEnd]

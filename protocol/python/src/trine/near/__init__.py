@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .. import wire
-from .._cache.reads import read_each
+from .._cache.reads import read_each, whole
+from .._cache.references import keys_of
 from .cache import NOTHING
 from .misses import Misses
 
@@ -56,6 +57,23 @@ class Reader:
         return got
 
     async def fetch(self, key: str) -> wire.Got:
+        got = await self._fetch_stored(key)
+        return await self._whole(key, got) if keys_of(got.value) else got
+
+    async def fetch_many(self, keys: Sequence[str]) -> dict[str, wire.Got]:
+        """Reads distinct keys that `hit` has not found, and keeps copies of those that are read often."""
+        found = await self._fetch_many_stored(keys)
+        return {key: await self._whole(key, got) if keys_of(got.value) else got for key, got in found.items()}
+
+    async def _whole(self, key: str, reference: wire.Got) -> wire.Got:
+        # Only the event loop of a cache may change it, and another loop's read may replace `self.cache` at any time.
+        link = await self._caller.link()
+        got = await whole(self._caller, key, reference, anywhere=not self._caller.has_several_endpoints)
+        if link:
+            link.cache.complete(key, reference, got)
+        return got
+
+    async def _fetch_stored(self, key: str) -> wire.Got:
         self.misses += 1
         begun = time.monotonic()
         if got := await self._copy(key, begun):
@@ -64,8 +82,7 @@ class Reader:
         spent_s = time.monotonic() - begun
         return await self._caller.call(wire.Get(key), -spent_s, anywhere=not self._caller.has_several_endpoints)
 
-    async def fetch_many(self, keys: Sequence[str]) -> dict[str, wire.Got]:
-        """Reads distinct keys that `hit` has not found, and keeps copies of those that are read often."""
+    async def _fetch_many_stored(self, keys: Sequence[str]) -> dict[str, wire.Got]:
         self.misses += len(keys)
         begun = time.monotonic()
         due = self._recent_misses.note(keys)

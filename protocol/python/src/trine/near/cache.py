@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from weakref import WeakSet
 
 from .. import wire
+from .._cache.references import keys_of
 from .._runtime.clock import certain_until, lease_time
 
 # The memory that Python needs for a copy beyond its key and value.
@@ -28,6 +29,8 @@ COPY_BYTES = 500
 # again after this time. One renewal takes at most so many keys along.
 REPORT_S = 5.0
 REPORTS_MAX = wire.MULTI_MAX
+# A value in parts is kept only if it takes at most this share of the memory, so that it does not push out all other copies.
+LARGE_SHARE_MAX = 1 / 4
 
 
 @dataclass(slots=True)
@@ -46,6 +49,8 @@ class Copy:
     lease: Lease
     size: int
     group: int
+    is_reference: bool = False
+    """Such a copy serves no read until `complete` has put the value in its place."""
     report_at: float = 0.0
     is_used: bool = False
 
@@ -77,7 +82,7 @@ class NearCache:
     def read(self, key: str) -> wire.Got | None:
         """The copy of a key, if it is valid. The clock is read after the lookup, because the process may be suspended in between."""
         copy = self.copies.get(key)
-        if copy is None:
+        if copy is None or copy.is_reference:
             return None
         lease, now = copy.lease, lease_time()
         copy.is_used = lease.is_used = True
@@ -111,7 +116,15 @@ class NearCache:
         if lease.number == given.number:
             lease.prolong(fetch.sent, given)
             size = len(fetch.key) + len(answer.got.value or b"") + COPY_BYTES
-            self._store(fetch.key, Copy(answer.got, lease, size, given.group))
+            self._store(fetch.key, Copy(answer.got, lease, size, given.group, is_reference=bool(keys_of(answer.got.value))))
+
+    def complete(self, key: str, reference: wire.Got, whole: wire.Got) -> None:
+        """Keeps a large value in place of its reference, if that is still here. Parts never change, so the key's notices cover them."""
+        copy = self.copies.get(key)
+        if copy and copy.got is reference and whole.value and whole.version == reference.version:
+            size = copy.size + len(whole.value)
+            if size <= self._bytes_max * LARGE_SHARE_MAX:
+                self._store(key, Copy(whole, copy.lease, size, copy.group))
 
     def _store(self, key: str, copy: Copy) -> None:
         self._remove(key)

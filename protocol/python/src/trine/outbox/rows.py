@@ -69,7 +69,7 @@ class Signal(NamedTuple):
         for what, text, bytes_max in (
             ("unique key", self.unique, wire.UNIQUE_KEY_BYTES_MAX),
             ("name", self.name, wire.STEP_NAME_BYTES_MAX),
-            ("value", self.value, wire.SIGNALS_BYTES_MAX),
+            ("value", self.value, wire.VALUE_BYTES_MAX),
         ):
             if not isinstance(text, str) or not text or "\0" in text:
                 raise InvalidArgument(f"the {what} of a signal is a text that is not empty and has no zero byte, not {text!r:.100}")

@@ -52,7 +52,7 @@ def _quote_any_length(text: str) -> str:
 def _encoder(*, is_strict: bool) -> Callable[[Any, Any], Iterable[str]]:
     """A function that gives the pieces of a value's JSON. Its second argument is 0."""
     encoder = json.JSONEncoder(ensure_ascii=not is_strict, separators=(",", ":"), allow_nan=not is_strict, check_circular=False)
-    # `JSONEncoder` sets up CPython's encoder anew for each value, which takes longer than a small value does.
+    # `JSONEncoder` creates CPython's C encoder again for each value. That costs more than encoding a small value.
     make: Callable[..., Callable[[Any, Any], Iterable[str]]] | None = getattr(json.encoder, "c_make_encoder", None)
     escape = quote if is_strict else encode_basestring_ascii
     return make(None, encoder.default, escape, None, ":", ",", False, False, encoder.allow_nan) if make else encoder.iterencode

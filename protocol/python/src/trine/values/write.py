@@ -124,7 +124,7 @@ def _writer_of_own_class(depth: int, kind: Kind, option: Option, cls: type, read
     if cls is dict and option.made in (dict, object):
         return dictionary_writer(option, partial(_writers, depth + 1), otherwise=read_back)
     if cls in (set, frozenset):
-        # Members that are converted or made anew may become equal to each other.
+        # Two members can become equal if the reader converts or rebuilds them.
         return _unless_doubtful(lambda members: option.arg(0).as_is.issuperset(map(type, members)), kind, cls, read_back)
     if cls in FORMS:
         return _unless_doubtful(FORMS[cls].is_exact, kind, cls, read_back)

@@ -24,16 +24,18 @@ from typing import TYPE_CHECKING, Any
 from .. import wire
 from .._client.phrases import unknown_task_reason
 from .._leases.guards import unguarded
-from .._leases.hold import Duration
 from .._reporting import tracing
 from .._reporting.permissions import decline_reason
+from .._runtime.clock import lease_time
 from ..errors import Lost
 from ..jobs import Job
 from ..jobs.job import give_back_all
-from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
+from ..jobs.joins import CALLER_HEADER, ITEM_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.outages import causes
 from ..jobs.reasons import cut, describe, traceback_at, traceback_of, with_frames
+from ..jobs.sending import keep_to_wire
+from ..jobs.steps.known import KnownSteps
 from ..sync import Job as SyncJob
 from ..tasks import Task
 from ..values import UnknownField, UnknownMember
@@ -54,6 +56,8 @@ CLEAN_UP_S = 5.0
 # The longest that a retry waits for a function that cannot be stopped, while other jobs keep its process alive. It is long, because
 # the job is then dead.
 RETRY_WAIT_S = 3_600.0
+# After these outcomes, no run of the job follows.
+FINAL_OUTCOMES = ("done", "dead", "rejected", "cancelled")
 DEFAULT_LIMITS = Limits.of(DEFAULTS)
 # Where the trace id is in the header `traceparent`.
 _TRACE_ID = slice(3, 35)
@@ -70,6 +74,12 @@ def _unknown_field_reason(task: str, name: str, *, can_be_ignored: bool) -> str:
 
 def _unknown_member_reason(task: str, value: str) -> str:
     return f"unknown field value {value!r:.100} in a job of task {task!r}: deploy a worker whose task takes it, or cancel the job"
+
+
+def _pack_for_map(task: Task[Any, Any, Any], value: object) -> tuple[object, None] | None:
+    """A map takes a plain acknowledgement for the result null."""
+    result = task.definition.pack_result(value)
+    return None if result == b"null" else (result, None)
 
 
 class Renewal(enum.Enum):
@@ -102,6 +112,8 @@ class Attempt:
         self._task: Task[Any, Any, Any] | None = None
         self._message: Any = None
         self._execution: Execution | None = None
+        # Exists while the function runs under a timeout.
+        self._timer: asyncio.Handle | None = None
         self.begun = self._clock.now()
         # If this is set before `run` gets to the function, the function is not called.
         self.verdict: Verdict | None = None
@@ -164,6 +176,29 @@ class Attempt:
         """Whether the function goes on although it was interrupted."""
         return self._execution is not None and self._execution.is_interrupted and self._execution.is_running
 
+    # For the job's steps, this is the `Host`.
+
+    @property
+    def known_steps(self) -> KnownSteps:
+        return self._pool.known_steps
+
+    @property
+    def keep_ms(self) -> int:
+        return keep_to_wire(self._task.settings.keep) if self._task else 0
+
+    def may_wait_for(self, queue: str) -> bool:
+        return self._pool.may_wait_for(queue)
+
+    def restart_timeout(self, extra_s: float) -> None:
+        if self._timer and self._timeout_s is not None and not self.job.claim.is_interrupted:
+            self._timer.cancel()
+            self._timer = self._clock.call_later(self._timeout_s + extra_s, self._on_timeout)
+            # The supervisor allows for more than the extra time anyway.
+            self._pool.journal.restart(self.journal_slot, lease_time())
+
+    def note_emitted(self) -> None:
+        self._pool.journal.note_emitted(self.journal_slot)
+
     def start_renewing(self) -> None:
         """Renews the delivery from now on, so that the job stays hidden from other workers."""
         if self._renewal is Renewal.NOT_BEGUN and not self.job.claim.outcome:
@@ -178,6 +213,7 @@ class Attempt:
         self._renewal = Renewal.ENDED
         # Without a cycle of references, the arguments are freed now and not by the garbage collector.
         self._execution = None
+        self.job.claim.host = None
 
     def stop(self) -> None:
         """Interrupts the job because the worker ends. It goes back to its queue."""
@@ -228,8 +264,12 @@ class Attempt:
             return
         reporter = self._pool.reporter
         with unguarded():  # The work is done, even if the worker runs in the body of a lock that is lost by now.
+            if self.verdict is not DONE and self._will_die(self.verdict) and (traceback := self._unreported_traceback(self.verdict)):
+                await self._pool.reporting.send_ahead(self.job.queue, traceback)
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
+        if self.job.claim.host and outcome in FINAL_OUTCOMES:
+            self.known_steps.forget(self.job.queue, self.job.id)
         if self.verdict.is_unstored:
             self._pool.permissions.check_soon()
         self._report_traceback(self.verdict)
@@ -247,15 +287,23 @@ class Attempt:
             task_name = self._task.name if self._task else self._log_fields.get("task", "")
             deaths.announce(self.job, task_name, reason, self.verdict.error)
 
+    def _will_die(self, verdict: Verdict) -> bool:
+        claim = self.job.claim
+        is_last = claim.steps.is_last_attempt if claim.steps else claim.is_last_attempt
+        return not claim.outcome and (verdict.state is State.REJECTED or (verdict.is_failure and is_last))
+
     def _report_traceback(self, verdict: Verdict) -> None:
-        """Gives the history the traceback of the failure, or else that of a step whose failure the function has caught."""
+        if report := self._unreported_traceback(verdict):
+            self._pool.reporting.add(self.job.queue, report)
+
+    def _unreported_traceback(self, verdict: Verdict) -> wire.AttemptReport | None:
+        """The traceback of the failure, or else that of a step whose failure the function has caught. It is returned only once."""
         if self._is_traceback_reported or verdict.state is State.DECLINED:
-            return
+            return None
         claim = self.job.claim
         traceback = (verdict.traceback or claim.step_traceback) if verdict.error is None else traceback_of(verdict.error)
-        if traceback:
-            self._is_traceback_reported = True
-            self._pool.reporting.add(claim.queue, wire.AttemptReport(claim.receipt, traceback))
+        self._is_traceback_reported = bool(traceback)
+        return wire.AttemptReport(claim.receipt, traceback) if traceback else None
 
     async def _prepare(self) -> Report | None:
         """Keeps the job apart from others, as far as earlier crashes call for that. Returns None unless it has left this process."""
@@ -290,15 +338,16 @@ class Attempt:
         execution = Execution(job.claim, self._call, pack_result, pool.journal, self.journal_slot, layers, pool.threads)
         self._execution = execution
 
-        timer, began = None, 0.0
+        began = 0.0
         if self._timeout_s is not None:
             began = pool.elections.begin_attempt(job.queue)
-            timer = self._clock.call_later(self._timeout_s, self._on_timeout)
+            self._timer = self._clock.call_later(self._timeout_s, self._on_timeout)
         execution.start(is_async=task.is_async)
         verdict = await execution.verdict
         self.verdict = verdict
-        if timer:
-            timer.cancel()
+        if self._timer:
+            self._timer.cancel()
+            self._timer = None
 
         if not execution.is_interrupted:
             execution.guard.end()
@@ -326,13 +375,14 @@ class Attempt:
 
     def _result_packer(self, task: Task[Any, Any, Any]) -> PackResult | None:
         """None if the result is not stored."""
-        keep: Duration
-        if task.settings.keep is not None:
-            keep = task.settings.keep
-        elif self.job.claim.delivery.attributes and CALLER_HEADER in self.job.headers:
+        keep = task.settings.keep
+        headers = self.job.headers if self.job.claim.delivery.attributes else {}
+        if ITEM_HEADER in headers and (keep is None or not self._pool.permissions.may_store(self.job.queue)):
+            return functools.partial(_pack_for_map, task)
+        if keep is None and CALLER_HEADER in headers:
             # A step of another job waits for the result.
             keep = MEMBER_KEEP_S
-        else:
+        if keep is None:
             return None
         return lambda value: (task.definition.pack_result(value), keep)
 
@@ -406,6 +456,7 @@ class Attempt:
         return task.function(self._job_for(task), *bound.args, **bound.kwargs)
 
     def _job_for(self, task: Task[Any, Any, Any]) -> Job | SyncJob:
+        self.job.claim.host = self
         return self.job if task.definition.awaits else SyncJob(self.job, self._pool.portal)
 
     def _on_timeout(self) -> None:

@@ -25,6 +25,7 @@ from typing import Any
 from .._leases.guards import Guard
 from .._leases.hold import Duration
 from .._runtime.clock import lease_time
+from .._runtime.portal import Portal
 from ..jobs import Reject, Snooze, StepNotStored
 from ..jobs.claim import Claim
 from ..jobs.reasons import reason_of
@@ -41,8 +42,8 @@ _HELPERS: contextvars.ContextVar[set[concurrent.futures.Future[Any]] | None] = c
 # How often the worker checks whether an interrupted function has ended.
 END_POLL_S = 0.02
 
-PackResult = Callable[[object], tuple[object, Duration]]
-"""Turns the return value of a function into the result to store, and says how long to keep it."""
+PackResult = Callable[[object], tuple[object, Duration | None] | None]
+"""Turns the return value of a function into the result to store, and says how long to keep it. None if there is nothing to store."""
 
 
 class Execution:
@@ -152,6 +153,9 @@ class Execution:
         if self._layers and not _is_pending(value):
             error = self._context.run(self._layers.leave, value, self._claim.ending(error, may_commit=True))
         close_old_connections()
+        # The verdict goes into the journal, from which the supervisor could acknowledge the job without its last events.
+        if self._claim.has_emitted and not self.is_interrupted and not _is_pending(value):
+            Portal(self._loop).wait(self._claim.try_to_flush_events())
 
         winner = self._first.setdefault("thread", "ended")
         if winner != "ended":
@@ -204,6 +208,11 @@ class Execution:
         if isinstance(error, Exception):
             with suppress(asyncio.CancelledError):  # The job ends now in any case.
                 await close_broken_connections()
+        if steps and not self.is_interrupted:
+            try:
+                await self._claim.try_to_flush_events()
+            except asyncio.CancelledError as cancelled:
+                error = error or cancelled
         self._conclude(value, error)
         self._publish_verdict()
         if self._task:  # The callback has nothing left to do, and the event loop need not schedule it.
@@ -238,7 +247,8 @@ class Execution:
             verdict = DONE
         else:
             try:
-                verdict = Verdict(State.DONE, result=self._pack_result(value))
+                result = self._pack_result(value)
+                verdict = Verdict(State.DONE, result=result) if result else DONE
             except BaseException as refused:  # noqa: BLE001 - the conversion runs code of the program
                 verdict = not_stored(refused)
         self._decide(verdict)

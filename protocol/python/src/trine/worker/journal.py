@@ -29,6 +29,7 @@ TASK_BYTES_MAX = 256
 SLOT_BYTES = 1280
 # The offsets of the fields, after the byte of the state.
 _OUTAGE_AT = 1
+_EMITTED_AT = 2
 _BEGUN_AT = 8
 _RENEWAL_AT = 16
 _REASON_AT = 40
@@ -89,6 +90,7 @@ class Record(NamedTuple):
     renewed: float
     reason: str
     has_met_outage: bool
+    has_emitted: bool
 
     @property
     def may_be_stuck(self) -> bool:
@@ -111,12 +113,17 @@ class Journal:
         start = slot * SLOT_BYTES
         self._write(start + _ENTRY_AT, self._pack(entry))
         self._memory[start + _OUTAGE_AT] = False
+        self._memory[start + _EMITTED_AT] = False
         self._memory[start] = state
 
     def begin(self, slot: int, now: float) -> None:
         start = slot * SLOT_BYTES
         _BEGUN.pack_into(self._memory, start + _BEGUN_AT, now)
         self._memory[start] = State.RUNNING
+
+    def restart(self, slot: int, now: float) -> None:
+        """Lets the timeout of a running job count from now."""
+        _BEGUN.pack_into(self._memory, slot * SLOT_BYTES + _BEGUN_AT, now)
 
     def mark(self, slot: int, state: State, reason: str = "") -> None:
         start = slot * SLOT_BYTES
@@ -128,6 +135,9 @@ class Journal:
 
     def note_outage(self, slot: int) -> None:
         self._memory[slot * SLOT_BYTES + _OUTAGE_AT] = True
+
+    def note_emitted(self, slot: int) -> None:
+        self._memory[slot * SLOT_BYTES + _EMITTED_AT] = True
 
     def note_renewal(self, slot: int, entry: Entry, sent: float) -> None:
         _RENEWAL.pack_into(self._memory, slot * SLOT_BYTES + _RENEWAL_AT, entry.id, entry.token, sent)
@@ -153,7 +163,7 @@ class Journal:
             entry = Entry._make(unpack(_read(copy, _ENTRY_AT)))  # type: ignore[arg-type]
             (begun,) = _BEGUN.unpack_from(copy, _BEGUN_AT)
             reason = _read(copy, _REASON_AT).decode(errors="replace")
-            yield Record(slot, State(copy[0]), entry, begun, self.renewed(slot, entry), reason, bool(copy[_OUTAGE_AT]))
+            yield Record(slot, State(copy[0]), entry, begun, self.renewed(slot, entry), reason, bool(copy[_OUTAGE_AT]), bool(copy[_EMITTED_AT]))
 
     def close(self) -> None:
         self._memory.close()

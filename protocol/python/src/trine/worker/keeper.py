@@ -196,6 +196,13 @@ class Keeper:
                 suspects = sorted(candidates, key=lambda record: (not is_overdue(record, now), -record.begun))
             suspects += [record for record in records if record.state in (State.TAKEN, State.BYSTANDER)]
 
+        # A job that has emitted needs a new delivery. In this one, the cluster would take its next events for repetitions of the earlier
+        # ones. A running job may be the culprit, so it uses an attempt, and its next one runs alone.
+        for record in [record for record in suspects if record.has_emitted]:
+            suspects.remove(record)
+            if record.state is State.RUNNING and (death or is_overdue(record, now)):
+                verdicts[record.slot] = Verdict(State.FAILED, death or with_replaced(timeout_reason(record.entry.timeout_s or 0)))
+
         reports = []
         for record in records:
             if record not in suspects and record not in earlier_suspects and record.state is not State.ABANDONED:

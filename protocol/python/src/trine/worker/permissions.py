@@ -1,6 +1,6 @@
-"""What a worker may do: which queues it takes from, and for which of them it can store results and tracebacks.
+"""What a worker may do: which queues it takes from, and for which of them it can store results.
 
-Those are stored in a job's *record*, a key under the tag of its queue. Partition 0 has that tag too, and each further one has its own.
+A result is stored in a job's *record*, a key under the tag of its queue. Partition 0 has that tag too, and each further one has its own.
 Partitions may be added at any time. So unless one line covers them all, the worker asks for each that there can be.
 """
 
@@ -117,11 +117,10 @@ class Permissions(Checker):
         tasks = self._tasks_of(queue)
         keeps = queue in self._keeping or any(task.settings.keep is not None and task.settings.queue == queue for task in tasks)
         for name in self._names(queue):
-            if f"cache:write {self._records(name)}" in missing:
-                what = "jobs with `keep`, tracebacks and progress" if keeps else "tracebacks and progress"
-                yield Use(f"cache:write {self._pattern(name)}", f"{what} in '{queue}'", is_needed=keeps)
+            if keeps and f"cache:write {self._records(name)}" in missing:
+                yield Use(f"cache:write {self._pattern(name)}", f"jobs with `keep` in '{queue}'", is_needed=True)
             if f"cache:read {self._records(name)}" in missing and any(task.takes_job for task in tasks):
-                yield Use(f"cache:read {self._pattern(name)}", f"reading progress and the results of members in '{queue}'")
+                yield Use(f"cache:read {self._pattern(name)}", f"reading the results of members in '{queue}'")
 
 
 def _reading_and_writing(*patterns: str) -> list[str]:

@@ -22,6 +22,8 @@ from .._runtime.portal import Portal
 from ..app import Trine
 from ..jobs import Job
 from ..jobs.reasons import cut
+from ..jobs.steps.known import KnownSteps
+from ..placement import partition
 from .attempt import Attempt, Report
 from .clock import Clock
 from .deaths import Deaths
@@ -71,13 +73,19 @@ class Pool:
         self.began_at = clock.now()
         self.start_up_s = 0.0
 
-        self.reporter = Reporter(t.caller, self.metrics, clock, permissions.may_store)
+        self.reporter = Reporter(t.caller, self.metrics, clock)
         self.reporting = Reporting(t.caller, self.consumer, "python")
         self.elections = Elections(t.caller)
         self.threads = Threads()
         self.suspects = Suspects(self)
         self._stalls = Stalls("all slots have been busy for unusually long")
         self.deaths = Deaths(t.caller, t.program.dead_hooks, clock)
+
+        self.known_steps = KnownSteps()
+        # The queues that the worker takes from, without the numbers of partitions.
+        self.own_queues: set[str] = set()
+        # A test's worker turns this off, because it moves the clock only while no job runs.
+        self.waits_for_calls = True
 
         self.free_journal_slots: list[int] = []
         self.held: dict[Attempt, asyncio.Task[None]] = {}
@@ -127,6 +135,11 @@ class Pool:
         # A process that takes no new jobs is told that all slots are busy. The supervisor has reserved those of its replays.
         slots = self.concurrency - self.busy_elsewhere
         return len(self._running) < (slots if slots > 0 else self.concurrency)
+
+    def may_wait_for(self, queue: str) -> bool:
+        """Whether a job may keep its slot while it waits for a job of this queue. That job may need the slot."""
+        needs_slot = partition(queue)[0] in self.own_queues and not self.free_slots
+        return self.waits_for_calls and not self.stopping.is_set() and not needs_slot
 
     def set_busy_elsewhere(self, slots: int) -> None:
         self.busy_elsewhere = slots

@@ -2,8 +2,8 @@
 
 A failure to report is not a failure of the work, so only the report is repeated.
 
-Acknowledgements wait briefly, so that one request carries many of them and also takes the next jobs (`exchange`). Any other report, and any
-repetition, is a request of its own.
+Acknowledgements wait briefly, so that one request carries many of them and also takes the next jobs (`exchange`). The results of a map's jobs
+share a request too. Any other report, and any repetition, is a request of its own.
 
 The *journal* is where the worker's supervisor finds the jobs of a process that has crashed. To *decline* a job is to return it unstarted,
 for a worker that knows its task and its arguments, and may store its result.
@@ -15,12 +15,11 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, NamedTuple
 
 from .. import wire
-from .._cache.batches import write_each
 from .._client.client import Caller
 from .._client.connection import corked
 from .._client.levels import needs_upgrade
@@ -28,15 +27,16 @@ from .._client.phrases import RESULT_NOT_STORED
 from .._client.routes import Backoff
 from .._leases.guards import unguarded
 from .._leases.hold import Duration
-from ..errors import Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
+from ..errors import Lost, NotDone, NotInFlight, Refused, StaleReceipt, TooLarge, TrineError, Unknown
 from ..jobs import Job, Reject, Snooze
 from ..jobs.acks import acknowledge
+from ..jobs.batches import errors_of, in_parts
 from ..jobs.claim import request_give_back
-from ..jobs.forbidden import if_permitted
 from ..jobs.job import give_back_all
 from ..jobs.outages import SNOOZE_S
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
+from ..values.untagged import dump
 from .clock import Clock
 from .journal import State
 from .logs import log, log_event
@@ -44,8 +44,6 @@ from .metrics import Metrics
 
 # A node that has just started may not know its cluster's feature level yet. A result that it refuses for that is retried this long.
 LEVEL_S = 30.0
-# How long a dead job stays in the journal while its traceback is being stored.
-TRACEBACK_WAIT_S = 1.0
 # A deploy may have thousands of jobs declined. The log gets one line for each queue and task in this time.
 DECLINE_LOG_S = 10.0
 # By outcome. All others are errors.
@@ -70,8 +68,8 @@ class Verdict(NamedTuple):
     state: State
     reason: str = ""
     error: BaseException | None = None
-    result: tuple[object, Duration] | None = None
-    """The value to store, and for how long."""
+    result: tuple[object, Duration | None] | None = None
+    """The value to store, and for how long. Without a time, only the job's map gets it."""
     snooze: Snooze | None = None
     is_assumed: bool = False
     """The answer to the report was lost, so a job that counts as returned may be dead."""
@@ -94,6 +92,14 @@ Exchanged = tuple[dict[int, TrineError], list[Job]]
 SendReceipts = Callable[[list[wire.Receipt]], Awaitable[Exchanged]]
 
 
+class FinishedItem(NamedTuple):
+    """A job whose result waits to be sent to its map."""
+
+    job: Job
+    result: bytes
+    answer: asyncio.Future[TrineError | None]
+
+
 def after_outage(reason: str) -> Verdict:
     return Verdict(State.UNFINISHED, f"the cluster is away: {reason}", snooze=Snooze(SNOOZE_S))
 
@@ -103,15 +109,16 @@ def not_stored(error: BaseException) -> Verdict:
 
 
 class Reporter:
-    def __init__(self, caller: Caller, metrics: Metrics, clock: Clock, may_store: Callable[[str], bool] = lambda _queue: True) -> None:
+    def __init__(self, caller: Caller, metrics: Metrics, clock: Clock) -> None:
         self._caller = caller
         self._metrics = metrics
         self._clock = clock
-        self._may_store = may_store
         # The acknowledgements that wait to be sent, by queue or partition.
         self._batches: dict[str, Batch] = {}
         # Likewise those with a result, which need a request each. Their future says whether a request for jobs follows.
         self._results: dict[str, list[asyncio.Future[bool]]] = {}
+        # Likewise the jobs of maps.
+        self._items: dict[str, list[FinishedItem]] = {}
         # The event loop keeps only weak references to its tasks.
         self._sending: set[asyncio.Task[list[Job]]] = set()
         # By queue and known task: when a decline was last logged.
@@ -143,7 +150,8 @@ class Reporter:
                     await self._acknowledge_in_batch(job)
                 elif batched and verdict.result:
                     batched = False
-                    await self._send_result_in_turn(job, verdict)
+                    result, keep = verdict.result
+                    await (self._finish_in_batch(job, dump(result)) if keep is None else self._send_result_in_turn(job, verdict))
                 else:
                     await self._send(job, verdict)
             except (StaleReceipt, NotInFlight) as refused:
@@ -177,8 +185,6 @@ class Reporter:
                 else:
                     return "lost", verdict._replace(reason=describe(error))
 
-        if job.claim.outcome in ("dead", "rejected") and verdict.error:
-            await self._store_traceback(job, verdict.error)
         if job.claim.outcome == "returned" and verdict.is_failure:
             return "failed", verdict
         return job.claim.outcome, verdict
@@ -186,7 +192,7 @@ class Reporter:
     async def _send(self, job: Job, verdict: Verdict) -> None:
         if verdict.result:
             result, keep = verdict.result
-            await job.ack(result=result, keep=keep)
+            await (job.claim.finish_item(dump(result).decode()) if keep is None else job.ack(result=result, keep=keep))
         elif verdict.snooze:
             await job.snooze(verdict.snooze.delay, hold=verdict.snooze.hold)
         elif verdict.state is State.DONE:
@@ -206,16 +212,6 @@ class Reporter:
     async def decline(self, job: Job, reason: str) -> None:
         """Leaves a job to a newer worker."""
         await job.claim.decline(reason)
-
-    async def _store_traceback(self, job: Job, error: BaseException) -> None:
-        """Tries once: the job has its reason, and the log has the traceback anyway."""
-        if not self._may_store(job.queue):
-            return
-        with suppress(TrineError, asyncio.TimeoutError):
-            put = await job.claim.record.traceback_put(job.token, traceback_of(error))
-            # Unless they are evictable, the tracebacks of many queues could fill the cache for a week.
-            write = partial(write_each, self._caller, [put], evictable=True, anywhere=True)
-            await asyncio.wait_for(if_permitted(self._caller, (job.queue, "traceback"), write), TRACEBACK_WAIT_S)
 
     def record(self, task: str, outcome: str, verdict: Verdict, seconds: float, job_fields: dict[str, Any]) -> None:
         """Counts the outcome in the metrics, and logs it."""
@@ -248,18 +244,35 @@ class Reporter:
 
     def flush(self) -> None:
         """Sends the waiting acknowledgements. The tasks that are ready now run first, so that the intake can take some into `exchange`."""
-        if self._batches or self._results:
+        if self._batches or self._results or self._items:
             asyncio.get_running_loop().call_soon(self._send_all)
 
     def send_results(self) -> None:
         """Ends the wait of the results, which a crash of this process would lose."""
-        for queue in list(self._results):
+        for queue in {*self._results, *self._items}:
             self._release_results(queue, is_followed=False)
 
     def _release_results(self, queue: str, *, is_followed: bool) -> None:
         for turn in self._results.pop(queue, ()):
             if not turn.done():
                 turn.set_result(is_followed)
+        for part in in_parts(self._items.pop(queue, ()), lambda item: len(item.result), wire.BATCH_MAX, wire.VALUE_BYTES_MAX):
+            send = partial(self._finish_items, queue, [item.result.decode() for item in part])
+            with corked() if is_followed else nullcontext():
+                self._start_sending([(item.job, item.answer) for item in part], send)
+
+    async def _finish_in_batch(self, job: Job, result: bytes) -> None:
+        if len(result) > wire.VALUE_BYTES_MAX:
+            raise TooLarge(f"the result has {len(result)} bytes as JSON, {wire.VALUE_BYTES_MAX} are allowed")
+        answer: asyncio.Future[TrineError | None] = asyncio.get_running_loop().create_future()
+        self._items.setdefault(job.queue, []).append(FinishedItem(job, result, answer))
+        if error := await answer:
+            raise error
+        job.claim.end()
+
+    async def _finish_items(self, queue: str, results: list[str], receipts: list[wire.Receipt]) -> Exchanged:
+        finished = await self._caller.call(wire.FinishItems(queue, receipts, results))
+        return errors_of(finished.refused), []
 
     async def _send_result_in_turn(self, job: Job, verdict: Verdict) -> None:
         turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -298,7 +311,7 @@ class Reporter:
     async def exchange(self, taker: Taker, count: int, consumer: str) -> list[Job] | None:
         """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same write. None if it has asked for none."""
         waiting = len(self._batches.get(taker.name, ()))
-        if (waiting == 0 and taker.name not in self._results) or waiting > wire.BATCH_MAX:
+        if (waiting == 0 and taker.name not in self._results and taker.name not in self._items) or waiting > wire.BATCH_MAX:
             return None
         self._release_results(taker.name, is_followed=True)
         batch = self._batches.pop(taker.name, [])
@@ -325,7 +338,6 @@ class Reporter:
         if error:
             raise error
         job.claim.end()
-        job.claim.drop_bookmark()
 
 
 def _assume_reported(job: Job, verdict: Verdict) -> Verdict:
@@ -341,8 +353,6 @@ def _assume_reported(job: Job, verdict: Verdict) -> Verdict:
     else:
         outcome = "returned"
     job.claim.end(outcome)
-    if verdict.state is State.DONE and not verdict.result:
-        job.claim.drop_bookmark()
     return verdict._replace(is_assumed=verdict.is_failure)
 
 

@@ -88,6 +88,7 @@ class Worker:
         self._has_deadline = grace is None
         self._crons = Crons(t, self.queues, self._clock, prune=prune_schedules)
         self.pool = Pool(t, Permissions(t, self.queues), concurrency, max_jobs, max_memory, self._clock)
+        self.pool.own_queues = {partition(queue)[0] for queue in self.queues}
         self.metrics = self.pool.metrics
         for task in t.tasks.values():
             if task.settings.queue in self.queues:

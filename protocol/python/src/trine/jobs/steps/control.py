@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, NoReturn
 from ..._leases.hold import HANDLING, THREAD, Exiting
 from ...errors import Lost
 from ..endings import Snooze
+from .emitter import Emitted
 from .history import Key, StepNotStored, StoredSteps
 from .uncommitted import Uncommitted
 
@@ -94,6 +95,12 @@ class Branch:
     """The steps that it has taken in this run."""
     age_ms: int = 0
     """How long before this run its last step has got its outcome."""
+    outer: Branch | None = None
+    """The branch that has made it; None for the root."""
+    after: str = ""
+    """The name of the step that it has reached last."""
+    held: list[Emitted] = field(default_factory=list)
+    """Its events that an earlier run may have sent. See `replay`."""
 
     @property
     def task(self) -> asyncio.Task[Any] | None:
@@ -169,7 +176,7 @@ class Control:
         self._claim = history.claim
         self.root = Branch(weakly(self._claim.task))
         self.uncommitted = Uncommitted()
-        # What has halted all branches: a snooze, the loss of the job, a step that cannot be stored, or an exit.
+        # What has halted all branches: a snooze, the loss of the job, a step or an event that cannot be stored, or an exit.
         self.interruption: BaseException | None = None
         # The stored failures that steps have raised in this run, by the `id` of the exception.
         self.raised: dict[int, Raised] = {}
@@ -188,6 +195,9 @@ class Control:
     def is_interrupted(self) -> bool:
         return self.interruption is not None or self._claim.is_interrupted
 
+    def interrupt(self, error: BaseException) -> None:
+        self.interruption = self.interruption or error
+
     def halt(self, branch: Branch, halt: Halt) -> None:
         halt.uncommitted = self.uncommitted.step()
         branch.halts.append(halt)
@@ -202,7 +212,7 @@ class Control:
             return
         self.halt(branch, Halt(Why.ERROR, key, error=error))
         if isinstance(error, (Snooze, Lost, StepNotStored)) or not isinstance(error, Exception):
-            self.interruption = self.interruption or error
+            self.interrupt(error)
 
     def suspend(self, branch: Branch) -> NoReturn:
         """Leaves a branch that has halted."""
@@ -227,7 +237,7 @@ class Control:
         elif isinstance(error, Snooze):
             raise error
         elif isinstance(error, (KeyboardInterrupt, SystemExit)):
-            self.interruption = self.interruption or error
+            self.interrupt(error)
             raise Exiting(error) if THREAD.get() else error
         elif isinstance(error, (AttributeError, TypeError)):
             for type_name, misfit in self.misfits.items():

@@ -8,16 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Collection
-from typing import NamedTuple, TypeVar
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, TypeVar
 
 from ... import wire
 from ..._client.connection import Request
 from ..._client.routes import Backoff
 from ..._leases.guards import unguarded
-from ...errors import NotDone, NotInFlight, StaleReceipt, TooLarge, Unknown
+from ...errors import NotDone, NotInFlight, QueueDraining, QueueFull, StaleReceipt, TooLarge, Unknown
+from ...placement import partition
 from ..claim import Claim
 from ..outages import OUTAGE_ERRORS
+from .known import NO_PAGES, Key, Pages, read_pages
+
+if TYPE_CHECKING:
+    from .emitter import Emitter
+
+__all__ = ["Key", "StepNotStored", "StoredSteps", "not_stored"]
 
 A = TypeVar("A")
 
@@ -25,15 +32,12 @@ A = TypeVar("A")
 ATTEMPTS_MAX = 2**32 - 1
 
 
-class Key(NamedTuple):
-    """Names a step within its job. Steps of different kinds may have the same name."""
-
-    kind: wire.StepKind
-    name: str
-
-
 class StepNotStored(Exception):
     """A step is too large, its result has no form in JSON, or its writes were rolled back. The job is dead at once, since no retry can help."""
+
+
+def not_stored(name: str, error: TooLarge) -> StepNotStored:
+    return StepNotStored(f"step '{name}' is not stored: {error}")
 
 
 class StoredSteps:
@@ -47,36 +51,59 @@ class StoredSteps:
         self.lines: dict[Key, wire.StepLine] = {}
         # Failure counts and marks, for the steps from earlier deliveries and those that have failed in this one.
         self.entries: dict[Key, wire.StepEntry] = {}
+        # How old the steps from earlier deliveries were when this one read them.
+        self.ages_ms: dict[Key, int] = {}
         # The outcomes from earlier deliveries, numbered from the oldest.
         self.ranks: dict[Key, int] = {}
         # The steps for which the cluster will wake the job, even if this delivery does not take them again.
         self.awaited: set[Key] = set()
+        # The waits that have their signal, but that no run has taken. Each counts as a new step.
+        self.early: set[Key] = set()
         # Whether the job's function has halted at a wait, so that its snooze may be on its way.
         self.is_suspended = False
         # Whether an `Ignore` or `Abandon` has had an unknown outcome, so that it may still arrive while this delivery lasts.
         self.may_ignore_late = False
         # The size of the job's failures, with those that are on their way.
         self.failure_bytes = 0
+        # Set by the first event. The events are stored before any step that follows them.
+        self.emitter: Emitter | None = None
         self._wait_ms = 0
         self._beginning = asyncio.Lock()
 
-    async def begin(self) -> int:
+    async def begin(self, on_read: Callable[[], None]) -> int:
         """Reads the steps. Unless it returns 0, the job has to wait for so many milliseconds instead."""
         async with self._beginning:
             if self.idempotency_prefix or self._wait_ms:
                 return self._wait_ms
-            history = await self._update("", "Resume")
-            for entry in history.steps:
-                self._note(entry)
+            history, pages = await self._read()
+            self.entries = dict(pages.entries)
+            self.lines = {key: entry.step for key, entry in pages.entries.items()}
+            self.ages_ms = pages.ages_ms
             self.failure_bytes = sum(len(line.value) for line in self.lines.values() if line.state == "Failed")
             self.awaited = {key for key, entry in self.entries.items() if entry.awaited}
+            self.early = {key for key, entry in self.entries.items() if entry.early}
             ended = [key for key, line in self.lines.items() if line.state != "Waiting"]
-            ended.sort(key=lambda key: -self.lines[key].age_ms)
+            ended.sort(key=lambda key: -self.ages_ms[key])
             self.ranks = {key: rank for rank, key in enumerate(ended)}
-            self.idempotency_prefix = history.key
             self.blocks_key = history.blocks_key
             self._wait_ms = history.wait_ms
+            on_read()
+            # This comes last, because other threads take it as the sign that all is ready.
+            self.idempotency_prefix = history.key
             return self._wait_ms
+
+    async def _read(self) -> tuple[wire.StepHistory, Pages]:
+        claim = self.claim
+
+        async def resume(known: str, start: int) -> wire.StepsResumed:
+            return await self.ask("", wire.ResumeSteps(claim.queue, claim.receipt, known, start))
+
+        if not claim.host:
+            return await read_pages(resume, NO_PAGES)
+        known_steps = claim.host.known_steps
+        history, pages = await read_pages(resume, known_steps.get(claim.queue, claim.delivery.id))
+        known_steps.keep(claim.queue, claim.delivery.id, pages)
+        return history, pages
 
     def outcome(self, key: Key) -> wire.StepLine | None:
         line = self.lines.get(key)
@@ -92,13 +119,29 @@ class StoredSteps:
         return Key("Run", _abandoned_again(key, use)) in self.lines
 
     async def take(self, name: str, action: wire.StepAction) -> wire.StepLine:
-        """Stores a result, or begins a sleep, a wait or a call. Returns the step as the cluster has it now."""
-        taken = await self._ask(name, wire.TakeStep(self.claim.queue, self.claim.receipt, name, action))
-        line = taken.steps[0]
-        key = Key(line.kind, name)
+        """Stores a result, or begins a sleep or a wait. Returns the step as the cluster has it now."""
+        if self.emitter:
+            await self.emitter.flush()
+        taken = await self.ask(name, wire.TakeStep(self.claim.queue, self.claim.receipt, name, action))
+        return self._note_taken(taken.steps[0])
+
+    async def call(self, request: wire.CallJob) -> wire.StepLine:
+        """Like `take`, for a call. It passes `TooLarge` on, because the job may fit with fewer headers. Flush the events first."""
+        called = await self.repeat(request.name, request)
+        return self._note_taken(called.step)
+
+    async def map(self, request: wire.MapJobs) -> wire.JobsMapped:
+        """Like `call`, for some items of a map."""
+        mapped = await self.repeat(request.name, request)
+        self._note_taken(mapped.step)
+        return mapped
+
+    def _note_taken(self, line: wire.StepLine) -> wire.StepLine:
+        key = Key(line.kind, line.name)
         if line.state == "Done" or key not in self.lines:
             self.claim.has_advanced = True
         self.lines[key] = line
+        self.early.discard(key)
         return line
 
     async def fail(self, name: str, error: str, attempts: int) -> wire.StepLine:
@@ -106,6 +149,8 @@ class StoredSteps:
 
         attempts: 0 for as many as the job has.
         """
+        if self.emitter:
+            await self.emitter.flush()
         limits = self.claim.limits
         failure = wire.StepFailure(name, error, attempts, limits.deliveries_max if limits else 0, limits.back_off if limits else "None")
         answer = await self._update(name, {"Fail": failure})
@@ -166,10 +211,17 @@ class StoredSteps:
         return entry
 
     async def _update(self, name: str, change: wire.StepChange) -> wire.StepHistory:
-        return await self._ask(name, wire.UpdateSteps(self.claim.queue, self.claim.receipt, change))
+        return await self.ask(name, wire.UpdateSteps(self.claim.queue, self.claim.receipt, change))
 
     # `name` is that of the step which the request concerns, and empty if it concerns no single one.
-    async def _ask(self, name: str, request: Request[A]) -> A:
+    async def ask(self, name: str, request: Request[A]) -> A:
+        """Like `repeat`, for a request that can never succeed once it is too large."""
+        try:
+            return await self.repeat(name, request)
+        except TooLarge as error:
+            raise not_stored(name, error) from error
+
+    async def repeat(self, name: str, request: Request[A]) -> A:
         """Repeats the request, and never the work, for as long as the job is this worker's."""
         claim = self.claim
         backoff = None
@@ -183,15 +235,21 @@ class StoredSteps:
                 claim.note(refused)
                 claim.hold.lose(str(refused))
                 raise claim.hold.lost() from refused
-            except TooLarge as error:
-                raise StepNotStored(f"step '{name}' is not stored: {error}") from error
             except (NotDone, Unknown) as error:
+                if isinstance(error, (QueueFull, QueueDraining)) and _calls_own_queue(request):
+                    raise  # The queue would wait for its callers in turn.
                 if isinstance(error, Unknown) and _stops_waiting(request):
                     self.may_ignore_late = True
                 claim.has_met_outage = claim.has_met_outage or isinstance(error, OUTAGE_ERRORS)
                 claim.hold.check()
                 backoff = backoff or Backoff()
                 await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
+
+
+def _calls_own_queue(request: object) -> bool:
+    if isinstance(request, wire.MapJobs):
+        return partition(request.to)[0] == partition(request.queue)[0]
+    return isinstance(request, wire.CallJob) and partition(request.job.enqueue.queue)[0] == partition(request.queue)[0]
 
 
 def _stops_waiting(request: object) -> bool:

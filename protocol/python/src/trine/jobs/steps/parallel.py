@@ -134,7 +134,7 @@ class Parallel:
     def _new_branch(self, task: asyncio.Task[Any] | None) -> Iterator[BranchResult]:
         """Makes the steps in the block belong to a new branch, and catches its exception or its suspension."""
         outer = self._outer
-        branch = Branch(weakly(task), failures=list(outer.failures), abandoned=list(outer.abandoned))
+        branch = Branch(weakly(task), failures=list(outer.failures), abandoned=list(outer.abandoned), outer=outer, after=outer.after)
         result = BranchResult(branch)
         self._results.append(result)
         previous = BRANCH.set((self._control, branch))
@@ -167,17 +167,18 @@ class Parallel:
         for raised in await asyncio.gather(*map(run, branches), return_exceptions=True):
             if raised:
                 raise raised
-        self._pass_locks_to_outer()
+        self._end_branches()
         await self._steps.order.idle()
 
     def _run_here(self, branches: Sequence[Any]) -> None:
         for branch in branches:
             with self._new_branch(self._outer.task) as result:
                 result.value = branch()
-        self._pass_locks_to_outer()
+        self._end_branches()
 
-    def _pass_locks_to_outer(self) -> None:
-        """A branch may return a lock that it has acquired. The outer branch then holds it, and must not wait either."""
+    def _end_branches(self) -> None:
+        self._steps.replay.join(self._outer, [result.branch for result in self._results])
+        # A branch may return a lock that it has acquired. The outer branch then holds it, and must not wait either.
         for result in self._results:
             for lock in result.acquired:
                 note_acquired(lock)
@@ -186,6 +187,7 @@ class Parallel:
         """Stores the label of the branch that has ended first, and drops the other results. Suspends if there is no winner yet."""
         steps, outer = self._steps, self._outer
         if steps.history.outcome(self._key):  # This is a replay, in which only the winner has run.
+            steps.replay.reach_choice(outer, self._key)
             return labels[0]
         halts = self._halts()
         ended = {label: result for label, result in zip(labels, self._results) if result.has_ended}
@@ -200,6 +202,7 @@ class Parallel:
         if outer.failures or outer.abandoned:
             await steps.settle(outer)
         steps.check_may_begin(outer)
+        steps.replay.reach_choice(outer, self._key)
         waits_of_losers = {halt.key for halt in halts}
         waits_of_losers.update(key for loser in losers for key, _ in loser.abandoned)
         # The losers' halts are dropped before the request. A timeout of the task may cancel it after the cluster has applied it. With those
@@ -232,6 +235,8 @@ class Parallel:
         if must_wait or self._control.is_interrupted or self._steps.history.is_suspended:
             self._suspend()
         self._merge_into_outer()
+        if self._outer is self._control.root:
+            self._steps.replay.pass_losers()
         for halt in halts:
             self._abandon(halt.key)
         if errors:

@@ -21,8 +21,10 @@ import asyncio
 import contextvars
 import inspect
 import json
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, NoReturn
 
 from ... import wire
@@ -38,10 +40,12 @@ from ..limits import DEFAULTS
 from ..reasons import traceback_of
 from .calls import error_of_call, take_call
 from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
+from .emitter import encode_event
 from .failures import StepFailed, parse_failure, read_failure, write_failure
 from .functions import Step, signature_of_step
 from .history import Key, StepNotStored, StoredSteps
 from .order import Order
+from .replay import PATCH_PREFIX, Replay
 from .thread_order import ThreadOrder
 from .uncommitted import writes_of_asyncpg
 
@@ -88,6 +92,7 @@ class Steps:
         self._claim = claim
         self.history = StoredSteps(claim)
         self.control = Control(self.history)
+        self.replay = Replay(self.history, self.control)
         self.order = Order()
         self.thread_order = ThreadOrder(self.history)
         self._last_failed: Key | None = None
@@ -97,6 +102,9 @@ class Steps:
         self.repeats: dict[Key, int] = {}
         self._running: set[Run] = set()
         self._handling = asyncio.Lock()
+        # The answers of `patched` in this run.
+        self._patches: dict[str, bool] = {}
+        self._patching = asyncio.Lock()
         self._has_ended = False
 
     async def run(self, step: str | Step, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -139,7 +147,10 @@ class Steps:
         run = self._start(step)
         try:
             self.thread_order.enter()
-            line = wait(self._enter_run(run, function))
+            if line := self.replay_here(run.branch, run.key):
+                run.kind = signature_of_step(function).result
+            else:
+                line = wait(self._enter_run(run, function))
             if line is None:
                 marks = self.control.uncommitted.before(function, args, kwargs)
                 outside = INSIDE.set(run)
@@ -171,12 +182,93 @@ class Steps:
             raise TimeoutError(f"job {self._claim.delivery.id} has got no signal '{name}' in time")
         return value
 
-    async def call(self, name: str, called: Prepared, kind: Kind) -> Any:
-        line, value = await self._await(Key("Call", name), kind, lambda: take_call(self.history, name, called))
+    async def call(self, name: str, called: Prepared, is_detached: bool) -> Any:
+        take = partial(take_call, self.history, name, called, is_in_branch=self.control.branch is not self.control.root, is_detached=is_detached)
+        return await self.await_call(name, called.result, take)
+
+    def call_here(self, wait: Wait, name: str, called: Prepared, is_detached: bool) -> Any:
+        return self.wait_here(wait, "Call", name, lambda: self.call(name, called, is_detached), called.result)
+
+    async def await_call(self, name: str, kind: Kind | None, take: Callable[[], Awaitable[wire.StepLine]]) -> Any:
+        """A call or a map. Without a `kind`, its value is left unread."""
+        line, value = await self._await(Key("Call", name), kind, take)
         if line.state == "Failed":
             # Its failure has no limit: until it is final, the next attempt may find the called job redriven.
             self._raise_failure(self.control.branch, Key("Call", name), error_of_call(line.value), has_limit=False)
         return value
+
+    def wait_here(self, wait: Wait, kind: wire.StepKind, name: str, begin: Callable[[], Awaitable[Any]], result: Kind = ANY) -> Any:
+        """A sleep, a wait or a call for a caller in a thread. `begin` takes the step on the event loop, unless it is done."""
+        branch, key = self.control.branch, Key(kind, name)
+        self.check_outside(name)
+        line = self.replay_here(branch, key)
+        if line is None:
+            return wait(begin())
+        try:
+            return self._value(line, result)
+        except BaseException as error:
+            self.control.halt_for(branch, key, error)
+            raise
+
+    async def patched(self, name: str) -> bool:
+        bytes_max = wire.STEP_NAME_BYTES_MAX - len(PATCH_PREFIX)
+        if not isinstance(name, str) or not 0 < len(name.encode()) <= bytes_max:
+            raise ValueError(f"the name of a patch is a text of 1 to {bytes_max} bytes, not {name!r:.200}")
+        branch, key = self.control.branch, Key("Run", PATCH_PREFIX + name)
+        self.check_outside(key.name)
+        if branch is not self.control.root and name not in self._patches:
+            raise RuntimeError(f"ask job.patched({name!r}) before the branches begin: the stored steps of the others would make a new job look old")
+        async with self._patching:
+            if name not in self._patches:
+                try:
+                    self._patches[name] = await self._take_marker(branch, key)
+                except BaseException as error:
+                    self.control.halt_for(branch, key, error)
+                    raise
+        return self._patches[name]
+
+    def patched_here(self, wait: Wait, name: str) -> bool:
+        """The same for a caller in a thread, which a loop may ask in each round."""
+        is_answered = isinstance(name, str) and name in self._patches and not INSIDE.get()
+        return self._patches[name] if is_answered else bool(wait(self.patched(name)))
+
+    async def _take_marker(self, branch: Branch, key: Key) -> bool:
+        line = await self.enter(branch, key)
+        is_old_run = bool(self.replay.remaining)
+        self.replay.reach(branch, key, is_still_replaying=is_old_run)
+        if line is None:
+            if branch.failures or branch.abandoned:
+                await self.settle(branch)
+            self.check_may_begin(branch)
+            line = await self.history.take(key.name, {"Run": json.dumps(not is_old_run)})
+        return bool(self._value(line, ANY))
+
+    async def emit(self, value: bytes) -> None:
+        """value: What `encode_event` has returned."""
+        claim, run, branch = self._claim, INSIDE.get(), self.control.branch
+        if claim.outcome:
+            raise Lost(f"job {claim.delivery.id} is {claim.outcome}, so it cannot emit an event: emit it before that")
+        claim.hold.check()
+        inside = run.name if run and run.steps is self else None
+        await self.replay.emit(branch, inside, value).room()
+
+    def emit_here(self, wait: Wait, value: object) -> None:
+        """The same for a caller in a thread, in which the serializers of the value run."""
+        wait(self.emit(encode_event(value)))
+
+    async def flush_part(self) -> str | None:
+        """Stores the events before a bookmark. Returns the part of the task that saves it, or None while a replay holds its events."""
+        run = INSIDE.get()
+        part = self.replay.part(self.control.branch, run.name if run and run.steps is self else None)
+        if emitter := self.history.emitter:
+            await emitter.flush()
+        return part
+
+    async def flush(self) -> None:
+        """Stores all events, before the run ends. Raises the error that prevents that."""
+        if emitter := self.history.emitter:
+            self.replay.send_held(self.control.root)
+            await emitter.flush()
 
     @property
     def is_last_attempt(self) -> bool:
@@ -250,16 +342,40 @@ class Steps:
         if history.is_suspended and not history.outcome(key):
             await history.tell_late(name)
             raise Suspended(name)
-        if not history.idempotency_prefix and (wait_ms := await history.begin()):
-            control.interruption = Snooze(wait_ms / 1000)
-            raise Suspended(name)
+        if not history.idempotency_prefix:
+            await self.read_history(name)
         if key in self.used:
             raise ValueError(f"this job has a step '{name}' already: give each its own name, as in f'{name}:{{number}}'")
+        self._use(branch, key)
+        return history.outcome(key)
+
+    async def read_history(self, name: str) -> None:
+        """Call this for the first step of a run."""
+        if wait_ms := await self.history.begin(self.replay.begin):
+            self.control.interruption = Snooze(wait_ms / 1000)
+            raise Suspended(name)
+
+    def _use(self, branch: Branch, key: Key) -> None:
         self.used.add(key)
         branch.used.append(key)
-        control.steps_taken += 1
-        branch.age_ms = history.lines[key].age_ms if key in history.ranks else 0
-        return history.outcome(key)
+        self.control.steps_taken += 1
+        branch.age_ms = self.history.ages_ms[key] if key in self.history.ranks else 0
+
+    def replay_here(self, branch: Branch, key: Key) -> wire.StepLine | None:
+        """Takes a step that is done in the caller's thread, because the way to the event loop takes far longer than its replay.
+
+        Returns None for any other step, and whenever `enter` has something to decide.
+        """
+        history = self.history
+        line = history.lines.get(key) if history.idempotency_prefix and isinstance(key.name, str) else None
+        if not line or line.state != "Done" or key in self.used or key in history.early:
+            return None
+        may_be_stopped = branch.halts or self.control.is_interrupted or sys.exc_info()[1] is not None
+        if may_be_stopped or (branch.outer and history.is_abandoned(key, self.repeats.get(key, 0) + 1)):
+            return None
+        self._use(branch, key)
+        self.replay.reach(branch, key)
+        return line
 
     async def settle(self, branch: Branch, run: Run | None = None) -> None:
         """Makes final what has led a branch here, before its next step begins."""
@@ -302,7 +418,7 @@ class Steps:
             raise Lost(f"job {self._claim.delivery.id} is {self._claim.outcome}, so it cannot store a step: take the step before that")
         self._claim.hold.check()
 
-    async def _await(self, key: Key, kind: Kind, take: Callable[[], Awaitable[wire.StepLine]]) -> tuple[wire.StepLine, Any]:
+    async def _await(self, key: Key, kind: Kind | None, take: Callable[[], Awaitable[wire.StepLine]]) -> tuple[wire.StepLine, Any]:
         """Takes a step that may suspend the job. Returns its outcome and its value."""
         history = self.history
         control = self.control
@@ -311,6 +427,7 @@ class Steps:
         try:
             self.check_may_wait(branch, f"step '{key.name}'")
             line = await self.enter(branch, key)
+            self.replay.reach(branch, key)
             # The refusal comes before the wait is stored. Otherwise the next attempt could find it over, and go on.
             if key not in history.lines and (lock := lock_of_task()):
                 raise RuntimeError(
@@ -321,7 +438,7 @@ class Steps:
             if is_parallel and history.is_abandoned(key, self.repeats.get(key, 0) + 1):
                 control.halt(branch, Halt(Why.ABANDONED, key))
                 control.suspend(branch)
-            if line is None:
+            if line is None or key in history.early:
                 if branch.failures or branch.abandoned:
                     await self.settle(branch)
                 self.check_may_begin(branch)
@@ -337,7 +454,7 @@ class Steps:
                 control.suspend(branch)
             if line.state == "Failed" and key in self.repeats:
                 await self._retry_for_loop(branch, key, line)
-            return line, self._value(line, kind) if line.state == "Done" else None
+            return line, self._value(line, kind) if kind is not None and line.state == "Done" else None
         except BaseException as error:
             control.halt_for(branch, key, error)
             raise
@@ -363,7 +480,9 @@ class Steps:
         branch, lines = run.branch, self.history.lines
         run.kind, key_as = signature_of_step(function)
         run.key_as = run.key_as or key_as
-        if line := await self.enter(branch, run.key):
+        line = await self.enter(branch, run.key)
+        self.replay.reach(branch, run.key)
+        if line:
             if branch.is_other_task():
                 await self.order.turn(self.history.ranks.get(run.key, wire.STEPS_MAX))
             if line.state == "Failed" and run.key in self.repeats:
@@ -398,7 +517,11 @@ class Steps:
 
     async def _store(self, run: Run, value: object) -> wire.StepLine:
         try:
-            text = write_anyhow(value, run.kind, "its result").decode()
+            encoded = write_anyhow(value, run.kind, "its result")
+            if len(encoded) > wire.VALUE_BYTES_MAX:
+                advice = "store it elsewhere, and return its key"
+                raise ValueError(f"its result has {len(encoded)} bytes as JSON, and {wire.VALUE_BYTES_MAX} are allowed: {advice}")
+            text = encoded.decode()
             if type(value) not in run.kind.as_is:
                 read_stored(json.loads(text), run.kind)  # An outcome is final, so one that cannot be read would fail every attempt.
         except (TypeError, ValueError, RecursionError) as error:
@@ -459,12 +582,15 @@ class Steps:
             value = read_stored(json.loads(line.value), kind) if line.value else None
         except Exception as error:
             raise TypeError(f"the value of step '{line.name}' does not fit {kind}: {error}") from error
+        self.note_misfit(line, value, kind)
+        return value
+
+    def note_misfit(self, line: wire.StepLine, value: object, kind: Kind) -> None:
         is_replayed = (line.kind, line.name) in self.history.ranks
         # Annotations often leave None out.
         if is_replayed and value is not None and not kind.admitting(type(value)):
             type_name = type(value).__name__
             self.control.misfits[type_name] = f"the value of step '{line.name}' does not fit {kind}: it is of type {type_name}"
-        return value
 
     def _raise_failure(self, branch: Branch, key: Key, error: Exception, *, has_limit: bool) -> NoReturn:
         """Gives the task the failure of a function or a call."""

@@ -37,6 +37,10 @@ class ThreadOrder:
         self._history = history
         self._changed = threading.Condition()
         self._replayed: set[Key] = set()
+        # The steps up to this rank do not have to be replayed.
+        self._skipped_rank = -1
+        # The stored functions that may not have been replayed, the oldest last. Made at its first use.
+        self._awaited: list[Key] | None = None
         # The future whose step has returned last. It has the turn until it ends or takes another step.
         self._holder: Future[Any] | None = None
         self._is_storing = False
@@ -62,13 +66,11 @@ class ThreadOrder:
             yield
             return
         ranks = self._history.ranks
-        functions = [other for other in ranks if other.kind == "Run" and not other.name.startswith("trine:")]
         own_rank = ranks.get(key, wire.STEPS_MAX)  # A new step comes after all stored ones.
-        earlier = {other for other in functions if ranks[other] < own_rank}
 
         def has_turn() -> bool:
             is_watched = bool(getattr(future, "_waiters", True))
-            return not self._holder and is_watched and earlier.issubset(self._replayed)
+            return not self._holder and is_watched and self._next_rank() >= own_rank
 
         with self._changed:
             self._wait(has_turn)
@@ -85,8 +87,17 @@ class ThreadOrder:
 
     def skip_until(self, key: Key) -> None:
         """Call this for the choice of a `first`, whose losers a replay does not take."""
+        self._skipped_rank = max(self._skipped_rank, self._history.ranks.get(key, -1))
+
+    def _next_rank(self) -> int:
+        """The rank of the oldest function that has yet to be replayed."""
         ranks = self._history.ranks
-        self._replayed.update(other for other, rank in ranks.items() if rank <= ranks.get(key, -1))
+        if self._awaited is None:
+            self._awaited = [key for key in reversed(ranks) if key.kind == "Run" and not key.name.startswith("trine:")]
+        awaited = self._awaited
+        while awaited and (awaited[-1] in self._replayed or ranks[awaited[-1]] <= self._skipped_rank):
+            awaited.pop()
+        return ranks[awaited[-1]] if awaited else wire.STEPS_MAX
 
     def _wait(self, has_turn: Callable[[], bool]) -> None:
         self._progress_at = time.monotonic()
