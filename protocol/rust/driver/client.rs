@@ -14,7 +14,7 @@ use trine_protocol::client::near::NearCache;
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::ask;
 use trine_protocol::placement::{partition, partition_name};
-use trine_worker::{Client, JobRef, JobState, SendOptions};
+use trine_worker::{Client, EventKind, JobRef, JobState, SendOptions};
 
 use crate::{Error, opened, say, tasks};
 
@@ -33,6 +33,7 @@ struct Line {
 enum Command {
     Send(Send),
     Result { queue: String, job: JobId },
+    Events { queue: String, job: JobId, after: Option<u64> },
     Cancel { queue: String, job: JobId },
     Signal { queue: String, job: JobId, name: String, value: Value },
     Lock { lock: String, lease_ms: u64 },
@@ -130,6 +131,7 @@ impl Driver {
         Ok(match command {
             Command::Send(send) => self.send(send).await?,
             Command::Result { queue, job } => tasks::named("echo", &queue).result(client, job.of(&queue)).await?,
+            Command::Events { queue, job, after } => self.follow(job.of(&queue), after.unwrap_or(0)).await?,
             Command::Cancel { queue, job } => tasks::named("echo", &queue).cancel(client, job.of(&queue)).await?.into(),
             Command::Signal { queue, job, name, value } => {
                 tasks::named("play", &queue).signal(client, job.of(&queue), &name, &value).await?.late.into()
@@ -179,6 +181,22 @@ impl Driver {
         let sent = tasks::named(&send.task, &send.queue).send_with(&self.client, &send.arg, &options).await?;
         let partition = partition(&sent.job.queue).map(|(_, number)| number);
         Ok(json!({"id": sent.job.id, "duplicate": sent.duplicate, "partition": partition}))
+    }
+
+    async fn follow(&self, job: JobRef, after: u64) -> Result<Value, Error> {
+        let mut events = tasks::named("play", &job.queue).events::<Value>(&self.client, &job, after);
+        let mut items = Vec::new();
+        while let Some(event) = events.next().await? {
+            let mut item = match event.kind {
+                EventKind::Value(value) => json!({"kind": "value", "step": event.step, "value": value}),
+                EventKind::Restart => json!({"kind": "restart", "step": event.step}),
+                EventKind::Missed { count } => json!({"kind": "missed", "count": count}),
+                EventKind::End { state, .. } => json!({"kind": "end", "state": state.name()}),
+            };
+            item["offset"] = event.offset.into();
+            items.push(item);
+        }
+        Ok(items.into())
     }
 
     async fn lock(&self, lock: String, lease: Duration) -> Result<Value, Error> {

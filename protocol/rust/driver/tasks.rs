@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use trine_protocol::cache::Add;
 use trine_protocol::queue::{CacheWrite, Transact};
-use trine_worker::{BackOff, Branch, Failure, Job, Task, Worker};
+use trine_worker::{BackOff, Branch, Error, Failure, Job, MapOptions, SendOptions, Task, Worker};
 
 use crate::{opened, say};
 
@@ -63,26 +63,101 @@ struct Play {
 #[derive(Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 enum Act {
-    Pause { ms: u64 },
-    Gate { gate: PathBuf },
-    Block { gate: PathBuf },
+    Pause {
+        ms: u64,
+    },
+    Gate {
+        gate: PathBuf,
+    },
+    Block {
+        gate: PathBuf,
+    },
     Hang,
     Crash,
-    Fail { text: String, until: Option<u32>, cut: Option<bool> },
-    Reject { text: String },
-    Add { key: String },
-    Send { queue: String, task: String, arg: Value },
-    Lock { lock: String },
-    Snooze { ms: u64 },
-    Step { name: String, acts: Option<Vec<Act>>, attempts: Option<u32> },
+    Fail {
+        text: String,
+        until: Option<u32>,
+        cut: Option<bool>,
+    },
+    Reject {
+        text: String,
+    },
+    Add {
+        key: String,
+    },
+    Send {
+        queue: String,
+        task: String,
+        arg: Value,
+    },
+    Lock {
+        lock: String,
+    },
+    Snooze {
+        ms: u64,
+    },
+    Step {
+        name: String,
+        acts: Option<Vec<Act>>,
+        attempts: Option<u32>,
+        length: Option<usize>,
+    },
+    Emit {
+        #[serde(default)]
+        value: Value,
+        length: Option<usize>,
+    },
+    Patched {
+        name: String,
+    },
+    Bookmark,
+    Save {
+        #[serde(default)]
+        value: Value,
+    },
     IsLast,
-    Charge { name: String },
-    Sleep { name: String, ms: u64 },
-    Wait { name: String, timeout_ms: Option<u64>, typed: Option<bool> },
-    Call { name: String, queue: String, task: String, arg: Value, typed: Option<bool> },
-    Try { acts: Vec<Act>, catch: Vec<Act>, rethrow: Option<bool> },
-    All { branches: Vec<Play> },
-    First { name: String, branches: Vec<Play> },
+    Charge {
+        name: String,
+    },
+    Sleep {
+        name: String,
+        ms: u64,
+    },
+    Wait {
+        name: String,
+        timeout_ms: Option<u64>,
+        typed: Option<bool>,
+    },
+    Call {
+        name: String,
+        queue: String,
+        task: String,
+        arg: Value,
+        typed: Option<bool>,
+        #[serde(default)]
+        detached: bool,
+    },
+    Map {
+        name: String,
+        queue: String,
+        task: String,
+        args: Vec<Value>,
+        at_once: Option<u32>,
+        #[serde(default)]
+        detached: bool,
+    },
+    Try {
+        acts: Vec<Act>,
+        catch: Vec<Act>,
+        rethrow: Option<bool>,
+    },
+    All {
+        branches: Vec<Play>,
+    },
+    First {
+        name: String,
+        branches: Vec<Play>,
+    },
 }
 
 /// The task of this name, for a sender.
@@ -153,11 +228,23 @@ fn perform_all<'a>(job: &'a mut Job, label: &'a str, acts: Vec<Act>) -> Performi
                 Act::Wait { name, timeout_ms, .. } => {
                     job.wait(&name, timeout_ms.map(Duration::from_millis)).await?.unwrap_or_else(|| json!("timed out"))
                 }
-                Act::Call { name, queue, task, arg, typed: Some(true) } => {
-                    let task = Task::<Value, Payment>::new(task.leak()).in_queue(&queue);
-                    json!(job.call(&name, &task, &arg).await?)
+                Act::Call { name, queue, task, arg, typed, detached } => {
+                    let options = if detached { SendOptions::new().detached() } else { SendOptions::new() };
+                    if typed == Some(true) {
+                        let task = Task::<Value, Payment>::new(task.leak()).in_queue(&queue);
+                        json!(job.call_with(&name, &task, &arg, &options).await?)
+                    } else {
+                        job.call_with(&name, &named(&task, &queue), &arg, &options).await?
+                    }
                 }
-                Act::Call { name, queue, task, arg, .. } => job.call(&name, &named(&task, &queue), &arg).await?,
+                Act::Map { name, queue, task, args, at_once, detached } => {
+                    let mut options = if detached { MapOptions::new().detached() } else { MapOptions::new() };
+                    if let Some(jobs) = at_once {
+                        options = options.at_once(jobs);
+                    }
+                    let outcomes = job.map_with(&name, &named(&task, &queue), &args, &options).await?;
+                    outcomes.into_iter().map(show_outcome).collect()
+                }
                 Act::Try { acts, catch, rethrow } => match perform_all(job, label, acts).await {
                     Ok(tried) => tried,
                     Err(failure) => {
@@ -178,6 +265,14 @@ fn perform_all<'a>(job: &'a mut Job, label: &'a str, acts: Vec<Act>) -> Performi
         }
         Ok(values.into())
     })
+}
+
+fn show_outcome(outcome: Result<Value, Error>) -> Value {
+    match outcome {
+        Ok(value) => json!({"value": value}),
+        Err(Error::NoResult { reason, .. }) => json!({"error": reason}),
+        Err(error) => json!({"error": error.to_string()}),
+    }
 }
 
 fn to_branches(label: &str, plays: Vec<Play>) -> Vec<Branch<'_, Value>> {
@@ -228,20 +323,27 @@ fn perform<'a>(job: &'a Job, label: &'a str, act: Act) -> Performing<'a> {
                 let payment = Payment { id: i64::MAX, rate: 0.985_690_694_632_869_5, cards: Vec::new() };
                 return Ok(json!(job.step(&name, |_| ready(Ok(payment))).await?));
             }
-            Act::Step { name, acts, attempts } => {
+            Act::Emit { length: Some(length), .. } => job.emit(&"x".repeat(length)).await?,
+            Act::Emit { value, .. } => job.emit(&value).await?,
+            Act::Bookmark => return Ok(job.progress().await?.unwrap_or_default()),
+            Act::Save { value } => job.save_progress(&value).await?,
+            Act::Patched { name } => return Ok(job.patched(&name).await?.into()),
+            Act::Step { name, acts, attempts, length } => {
                 let name = &name;
                 let step = job.step_with_attempts(name, attempts.unwrap_or(0), move |key| async move {
                     tell(job, label, json!({"event": "step", "name": name, "key": key}));
                     for act in acts.unwrap_or_default() {
                         perform(job, label, act).await?;
                     }
-                    Ok(Value::from(env::var("DRIVER_NAME")?))
+                    Ok(Value::from(length.map_or_else(|| env::var("DRIVER_NAME"), |length| Ok("x".repeat(length)))?))
                 });
-                return step.await;
+                let value = step.await?;
+                return Ok(if length.is_some() { value.as_str().map(str::len).into() } else { value });
             }
             Act::Sleep { .. }
             | Act::Wait { .. }
             | Act::Call { .. }
+            | Act::Map { .. }
             | Act::Try { .. }
             | Act::All { .. }
             | Act::First { .. } => {

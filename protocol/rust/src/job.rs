@@ -1,20 +1,24 @@
-//! One attempt of a job, as its handler sees it. The steps are in `steps`.
+//! One attempt of a job, as its handler sees it. The steps are in `steps`, and the stream is in `events`.
 
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
-use trine_protocol::ErrorCode;
 use trine_protocol::client::Client;
 use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX};
-use trine_protocol::operations::{PROGRESS_MS_DEFAULT, PROGRESS_TYPE, Retries};
-use trine_protocol::queue::{Header, QueueReceipt};
+use trine_protocol::operations::{Retries, ask};
+use trine_protocol::queue::{Header, JobValue, QueueReceipt, ReadJobValue, SaveProgress};
 
 use crate::error::{Error, from_json, to_json};
+use crate::events::Emitter;
+use crate::host::Host;
 use crate::steps::{BranchState, Steps};
 use crate::task::JobRef;
+use crate::timer::RunTimer;
 
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
 /// The room for the header that names a calling job and its queue.
@@ -35,6 +39,7 @@ pub struct Job {
 pub(crate) struct Attempt {
     /// The user's client. The worker's own one must stay off the threads that handlers can block.
     pub(crate) client: Client,
+    pub(crate) host: Arc<Host>,
     pub(crate) delivery: QueueReceipt,
     pub(crate) visibility_ms: u32,
     /// [`Client::calls_lost_to_outages`] at the start.
@@ -46,8 +51,17 @@ pub(crate) struct Attempt {
     pub(crate) attempts_max: u32,
     /// The limits of its task.
     pub(crate) retries: Retries,
+    /// The `keep` of its task.
+    pub(crate) keep_ms: u64,
     pub(crate) stop: Stop,
+    pub(crate) timer: RunTimer,
     pub(crate) steps: Steps,
+    /// Made by the first event.
+    pub(crate) emitter: OnceLock<Arc<Emitter>>,
+    /// How often the handler has saved its progress.
+    pub(crate) saves: AtomicU64,
+    /// The handler has read its progress, and so is expected to go on from each later save.
+    pub(crate) has_read_progress: AtomicBool,
     /// Where the handler has panicked last.
     pub(crate) panic_location: std::sync::Mutex<Option<String>>,
 }
@@ -118,14 +132,27 @@ impl Job {
         self.attempt.stop.check()
     }
 
-    /// Stores a value for [`Task::state`](crate::Task::state) and for later attempts.
+    /// Stores a value for [`Task::state`](crate::Task::state) and for later attempts. It is deleted with the job.
+    ///
+    /// Once this attempt has called [`Job::progress`], a save is a *bookmark*: the next attempt is expected to go on from
+    /// it. So it first waits until the job's events are stored, and readers keep those if this part runs again.
     ///
     /// # Errors
-    /// `StaleReceipt` if the job is no longer this attempt's; [`Error::Json`].
+    /// `StaleReceipt` if the job is no longer this attempt's; `TooLarge` above 1 MiB; [`Error::Json`]; for a bookmark,
+    /// the refusal of earlier events.
     pub async fn save_progress(&self, progress: &(impl Serialize + ?Sized)) -> Result<(), Error> {
         let QueueReceipt { queue, receipt } = &self.attempt.delivery;
-        let json = to_json("the progress", progress)?;
-        Ok(self.client().save_progress(queue, *receipt, json, PROGRESS_MS_DEFAULT).await?)
+        let mut save = SaveProgress::new(queue, *receipt, to_json("the progress", progress)?);
+        // A save whose future was dropped may still arrive, and must not replace a later one.
+        save.number = self.attempt.saves.fetch_add(1, Relaxed) + 1;
+        if self.attempt.has_read_progress.load(Relaxed) {
+            save.step = self.part_of_bookmark();
+            if let Some(emitter) = self.attempt.emitter.get() {
+                emitter.flush().await?;
+            }
+        }
+        ask(self.client(), save).await?;
+        Ok(())
     }
 
     /// The progress that any attempt has saved last.
@@ -133,15 +160,11 @@ impl Job {
     /// # Errors
     /// [`Error::Request`]; [`Error::Json`] if the progress does not fit `T`.
     pub async fn progress<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
-        let (client, JobRef { queue, id }) = (self.client(), self.reference());
-        let saved = match trine_protocol::operations::probe(client.job(&queue, id)).await {
-            // Only finding the progress from before a move needs the permission `queue:look`.
-            Err(error) if error.code == ErrorCode::Forbidden => {
-                let record = client.get(client.ring().record_key(&queue, id)).await?;
-                record.value.filter(|_| record.content_type == PROGRESS_TYPE)
-            }
-            found => found?.progress,
-        };
+        let JobRef { queue, id } = self.reference();
+        let mut read = ReadJobValue::new(queue, id, JobValue::Progress);
+        read.as_consumer = true;
+        let saved = ask(self.client(), read).await?.value;
+        self.attempt.has_read_progress.store(true, Relaxed);
         saved.map(|json| from_json("the progress", &json)).transpose()
     }
 }
@@ -153,8 +176,8 @@ impl fmt::Debug for Job {
 }
 
 /// Inside a handler, adds the trace of its job to the headers of a send that has none of its own. It adds only what
-/// fits, because the job matters more than its trace.
-pub(crate) fn continue_trace(headers: &mut Vec<Header>) {
+/// fits, because the job matters more than its trace. The node may add `added_later` headers.
+pub(crate) fn continue_trace(headers: &mut Vec<Header>, added_later: usize) {
     if headers.iter().any(|header| TRACE_HEADERS.contains(&header.name.as_str())) {
         return;
     }
@@ -162,8 +185,8 @@ pub(crate) fn continue_trace(headers: &mut Vec<Header>) {
         for name in TRACE_HEADERS {
             let Some(header) = attempt.headers.iter().find(|header| header.name == name) else { continue };
             let bytes = Header::bytes(headers) + name.len() + header.value.len();
-            // A job that a step calls gets one more header later.
-            let fits = headers.len() + 2 <= HEADERS_MAX && bytes + CALLER_HEADER_BYTES_MAX <= HEADERS_BYTES_MAX;
+            let fits =
+                headers.len() + added_later < HEADERS_MAX && bytes + CALLER_HEADER_BYTES_MAX <= HEADERS_BYTES_MAX;
             if !fits {
                 break;
             }

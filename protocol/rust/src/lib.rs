@@ -27,13 +27,16 @@
 //! | [`Task`] | describes a kind of job, sends or schedules it, and reads its result |
 //! | [`Worker`] | takes jobs from their queues, and runs their handlers |
 //! | [`Job`] | one attempt, as its handler sees it, with the durable steps |
+//! | [`Events`] | follows what a job emits while it runs |
 //! | [`Failure`] | what a handler returns to retry, reject or snooze its job |
 
 mod arguments;
 mod clock;
 mod error;
+mod events;
 mod failure;
 mod finite;
+mod host;
 mod job;
 mod options;
 mod outage;
@@ -42,12 +45,14 @@ mod retry;
 mod schedule;
 mod steps;
 mod task;
+mod timer;
 mod worker;
 
 pub use error::Error;
+pub use events::{Event, EventKind, Events};
 pub use failure::Failure;
 pub use job::Job;
-pub use options::SendOptions;
+pub use options::{MapOptions, SendOptions};
 pub use schedule::ScheduleOptions;
 pub use steps::Branch;
 pub use task::{JobRef, Sent, Status, Task};

@@ -1,4 +1,4 @@
-//! The options of one send.
+//! The options of one send, and those of a map.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +18,8 @@ pub struct SendOptions {
     pub(crate) runs_again: bool,
     /// On the wire, an empty id is none. So only this tells that the program has asked for one.
     pub(crate) has_empty_dedup_id: bool,
+    /// On the wire, a priority of 0 is none, for which a child gets that of its parent.
+    pub(crate) has_priority: bool,
     pub(crate) max_attempts: Option<u32>,
 }
 
@@ -57,8 +59,9 @@ impl SendOptions {
         self
     }
 
-    /// 0 to 31; higher priorities start first.
+    /// 0 to 31; higher priorities start first. By default, a called or mapped job has that of its parent.
     pub fn priority(mut self, priority: u8) -> Self {
+        self.has_priority = true;
         self.message().priority = priority;
         self
     }
@@ -69,7 +72,7 @@ impl SendOptions {
         self
     }
 
-    /// Whose share the job counts for in a fair queue.
+    /// Whose share the job counts for in a fair queue. By default, a called or mapped job has that of its parent.
     pub fn tenant(mut self, tenant: impl Into<String>) -> Self {
         self.message().tenant = tenant.into();
         self
@@ -122,6 +125,12 @@ impl SendOptions {
         self
     }
 
+    /// For [`Job::call_with`](crate::Job::call_with): lets the job go on when its caller is cancelled or removed.
+    pub fn detached(mut self) -> Self {
+        self.job = self.job.detached();
+        self
+    }
+
     /// Sends only while a job is still its worker's: see [`Job::if_delivery`](crate::Job::if_delivery).
     pub fn if_delivery(mut self, delivery: QueueReceipt) -> Self {
         self.job.if_delivery = Some(delivery);
@@ -131,6 +140,40 @@ impl SendOptions {
     /// Sends only while a lock is still held.
     pub fn if_token(mut self, grant: IfToken) -> Self {
         self.job.enqueue.if_token = Some(grant);
+        self
+    }
+}
+
+/// The options of [`Job::map_with`](crate::Job::map_with).
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct MapOptions {
+    pub(crate) at_once: Option<u32>,
+    pub(crate) is_detached: bool,
+    pub(crate) send_options: SendOptions,
+}
+
+impl MapOptions {
+    /// No options.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Lets at most so many of the jobs run at a time, across all workers. They then cannot have a `delay` or an `at`.
+    pub fn at_once(mut self, jobs: u32) -> Self {
+        self.at_once = Some(jobs);
+        self
+    }
+
+    /// Lets the jobs go on when their parent is cancelled or removed.
+    pub fn detached(mut self) -> Self {
+        self.is_detached = true;
+        self
+    }
+
+    /// The options of each job. They cannot have `dedup_id`, `unique`, `if_token` or `if_delivery`.
+    pub fn send_options(mut self, options: SendOptions) -> Self {
+        self.send_options = options;
         self
     }
 }

@@ -8,9 +8,8 @@ use std::borrow::Borrow;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use trine_protocol::limits::SIGNALS_BYTES_MAX;
+use trine_protocol::Request;
 use trine_protocol::queue::{BackOff, Signal, Submit};
-use trine_protocol::{ErrorCode, Request};
 
 use crate::error::{Error, to_json};
 use crate::options::SendOptions;
@@ -75,10 +74,6 @@ impl<Args: Serialize + DeserializeOwned, Output> Task<Args, Output> {
     ) -> Result<(), Error> {
         let queue = &*self.settings.queue;
         let body = to_json("the signal", value)?;
-        if body.len() > SIGNALS_BYTES_MAX {
-            let why = format!("the signal has {} bytes, and the limit is {SIGNALS_BYTES_MAX}", body.len());
-            return Err(trine_protocol::Error::new(ErrorCode::TooLarge, why).into());
-        }
         Request::from(Signal::new(queue, unique_key.into(), name, &body)).check()?;
         let row = json!({"queue": queue, "body": body, "options": {"signal": {"unique": unique_key, "name": name}}});
         insert(vec![row], execute).await

@@ -26,6 +26,11 @@ pub(crate) fn is_refusal(error: &Error) -> bool {
     error.code.outcome() == Outcome::Refused && error.code != ErrorCode::WaitCancelled
 }
 
+/// Whether a request about a delivery was refused because that is over: the job has ended, or is another worker's.
+pub(crate) fn is_void(error: &Error) -> bool {
+    matches!(error.code, ErrorCode::NotInFlight | ErrorCode::StaleReceipt)
+}
+
 /// Whether a call has ended because no node has served it, or because its answer is lost.
 pub(crate) fn is_outage(error: &Error) -> bool {
     matches!(

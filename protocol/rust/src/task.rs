@@ -36,8 +36,8 @@ const JOBS_IN_FLIGHT_MAX: usize = 1_024;
 /// A job with an unknown field, an extra argument or an unknown variant of an enum waits for a newer worker. An
 /// `untagged` enum has no names for its variants, so a value that fits none fails the attempt.
 ///
-/// JSON has no NaN or infinity, so a send, a signal or `save_progress` refuses them with `Error::Json`. In a result or
-/// in the value of a step, they make the job dead with that reason.
+/// JSON has no NaN or infinity, so a send, a signal, `emit` or `save_progress` refuses them with `Error::Json`. In a
+/// result or in the value of a step, they make the job dead with that reason.
 #[must_use]
 pub struct Task<Args, Output = ()> {
     pub(crate) settings: Settings,
@@ -131,7 +131,7 @@ impl<Args, Output> Task<Args, Output> {
     }
 
     /// Fails an attempt that takes longer. By default there is no limit.
-    /// The time counts from the start of the handler.
+    /// The time counts from the start of the handler, and starts again after each sleep, wait, call or map.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = Some(timeout);
         self
@@ -203,7 +203,8 @@ impl<Args: Serialize + DeserializeOwned, Output> Task<Args, Output> {
 
     pub(crate) fn job(&self, args: &Args, options: &SendOptions) -> Result<Submit, Error> {
         let mut job = self.settings.job(arguments::pack(self.settings.name, args)?, options)?;
-        job::continue_trace(&mut job.headers);
+        // If a step calls the job, the node adds the header that names the caller.
+        job::continue_trace(&mut job.headers, 1);
         Ok(job)
     }
 }
@@ -260,7 +261,8 @@ impl<Args, Output: DeserializeOwned> Task<Args, Output> {
         })
     }
 
-    /// Removes a job in any state. If it is running, its handler is told to stop within about 2 s.
+    /// Removes a job in any state. If it is running, its handler is told to stop within about 2 s. The jobs that it has
+    /// called or mapped are cancelled too, at any depth, unless they are detached.
     ///
     /// # Errors
     /// `NoSuchJob` if the job has left its queue in another way.

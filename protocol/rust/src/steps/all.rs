@@ -64,8 +64,9 @@ impl Job {
     /// That of the first branch in the list that has failed. It comes once the functions and calls of the others have
     /// ended, so that no compensation runs beside them. A branch that only sleeps or waits for a signal is given up.
     pub async fn all<T>(&mut self, branches: Vec<Branch<'_, T>>) -> Result<Vec<(String, T)>, Failure> {
-        self.prepare().await;
+        let history = self.prepare().await;
         let ran = self.fork(branches).await;
+        self.forget_losers(history);
         let halts = Vec::from_iter(ran.iter().flat_map(|branch| &branch.facts.halts));
         let failed = ran.iter().find(|branch| matches!(branch.output, Some(Err(_))));
         let is_working = halts.iter().any(|halt| idle_step(halt).is_none());
@@ -102,8 +103,7 @@ impl Job {
         for abandonment in missing {
             history.edit(&abandonment.step, |entry| entry.abandoned = true);
             if let Some(marker) = abandonment.marker() {
-                let stored = attempt.store(&marker.name, StepAction::Run("null".into())).await;
-                let line = stored.map_err(|error| attempt.steps.refused(&marker.name, &error))?;
+                let line = attempt.store(&marker.name, StepAction::Run("null".into())).await?;
                 history.edit(&marker, |entry| entry.step = line);
             }
         }

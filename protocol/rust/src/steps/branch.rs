@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 use trine_protocol::client::lock::HeldLocks;
@@ -13,6 +13,7 @@ use trine_protocol::queue::{StepKind, StepName};
 
 use super::all::Abandonment;
 use super::lock;
+use super::replay::Trail;
 use crate::failure::Fault;
 
 /// Why a branch has halted.
@@ -37,8 +38,9 @@ pub(super) enum Halt {
 pub(crate) struct BranchState {
     facts: Mutex<Facts>,
     changed: Notify,
-    /// False for the handler itself.
-    pub(super) is_child: bool,
+    /// The branch that has started this one. None for the handler itself.
+    pub(super) parent: Option<Arc<Self>>,
+    pub(super) trail: Mutex<Trail>,
     /// The locks that it has acquired, or has got from the branch around it or from those that it has started.
     pub(super) locks: HeldLocks,
 }
@@ -107,13 +109,18 @@ impl<F: FnMut(&mut Facts)> Drop for OnDrop<'_, F> {
 
 impl BranchState {
     /// A branch that this one starts. Its first step follows what this one has left open.
-    pub(super) fn child(&self) -> Self {
+    pub(super) fn child(self: &Arc<Self>) -> Self {
         let own = self.facts();
         let facts =
             Facts { unhandled: own.unhandled.clone(), abandonments: own.abandonments.clone(), ..Facts::default() };
         let locks = HeldLocks::default();
         locks.include(&self.locks);
-        Self { facts: Mutex::new(facts), changed: Notify::new(), is_child: true, locks }
+        let trail = Mutex::new(lock(&self.trail).child());
+        Self { facts: Mutex::new(facts), changed: Notify::new(), parent: Some(self.clone()), trail, locks }
+    }
+
+    pub(super) fn is_child(&self) -> bool {
+        self.parent.is_some()
     }
 
     pub(super) fn facts(&self) -> MutexGuard<'_, Facts> {

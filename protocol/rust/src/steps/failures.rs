@@ -154,10 +154,12 @@ impl Attempt {
 
     async fn store_failure(&self, function: &Function, stored: StoredFailure) -> Result<StepLine, Halt> {
         let attempts_max = if stored.reject || stored.fatal { 1 } else { function.attempts_max };
-        let stored_bytes = self.history().await?.sum(StepState::Failed, |step| step.value.len());
+        self.flush_events().await?;
+        let history = self.history().await?;
+        let stored_bytes = || history.sum(StepState::Failed, |step| step.value.len());
         let json = {
             let mut state = lock(&self.steps.state);
-            let used_bytes = state.failure_bytes.get_or_insert(stored_bytes);
+            let used_bytes = state.failure_bytes.get_or_insert_with(stored_bytes);
             let has_room = *used_bytes < FULL_FAILURES_BYTES || stored.fatal;
             let json = stored.into_json(if has_room { STEP_ERROR_BYTES_MAX } else { SHORT_FAILURE_BYTES });
             *used_bytes += json.len();

@@ -52,6 +52,8 @@ impl Job {
         self.branch.work(self.leave_behind(losers)).await;
         // Before this branch gets the winner's failure, which the choice would otherwise make final.
         let label = self.step(name, |_| ready(Ok(label))).await?;
+        self.note_choice(history, &choice);
+        self.forget_losers(history);
         self.branch.update(|facts| {
             facts.last_age_ms = winner.last_age_ms;
             facts.just_failed.clone_from(&winner.just_failed);

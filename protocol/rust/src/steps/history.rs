@@ -1,64 +1,98 @@
 //! The steps of one attempt as the cluster has them, and the requests that read and change them.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::sleep;
+use trine_protocol::Error;
 use trine_protocol::error::Outcome as RequestOutcome;
 use trine_protocol::limits::{LIST_MAX, STEPS_MAX};
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{
     StepAction, StepChange, StepEntry, StepHistory, StepLine, StepName, StepState, UpdateSteps,
 };
-use trine_protocol::{Error, ErrorCode};
 
 use super::branch::Halt;
+use super::replay::remaining;
+use super::resumed::{Resume, Resumed};
 use super::{StepKey, key_of, lock};
 use crate::failure::Outcome;
 use crate::job::Attempt;
 use crate::retry::{is_refusal, pause_after, until_answered};
 
 pub(super) struct StoredSteps {
-    /// The first part of each idempotency key.
-    pub(super) key: String,
-    entries: Mutex<BTreeMap<StepKey, StepEntry>>,
+    /// Never changes, because it goes to the worker's cache after the run.
+    resumed: Arc<Resumed>,
+    changes: Mutex<Changes>,
+    /// The positions of the steps that [remain](super::replay).
+    pub(super) remaining: Mutex<BTreeSet<usize>>,
+}
+
+/// The steps that this run has added or changed.
+#[derive(Default)]
+struct Changes {
+    entries: BTreeMap<StepKey, StepEntry>,
+    added: usize,
 }
 
 impl StoredSteps {
-    fn new(key: String, entries: impl Iterator<Item = StepEntry>) -> Self {
-        let entries = entries.map(|entry| ((entry.step.kind.name(), entry.step.name.clone()), entry));
-        Self { key, entries: Mutex::new(entries.collect()) }
+    fn new(resumed: Resumed) -> Self {
+        let remaining = Mutex::new(remaining(&resumed.entries));
+        Self { resumed: Arc::new(resumed), changes: Mutex::default(), remaining }
+    }
+
+    pub(super) fn idempotency_key(&self, name: &str) -> String {
+        format!("{}:{name}", self.resumed.key)
+    }
+
+    /// The position and the entry of a step that was stored before this run.
+    pub(super) fn resumed(&self, step: &StepName) -> Option<(usize, &StepEntry)> {
+        let position = *self.resumed.positions.get(&key_of(step))?;
+        Some((position, &self.resumed.entries[position]))
     }
 
     /// A step that is not stored counts as waiting.
     pub(super) fn get(&self, step: &StepName) -> StepEntry {
-        lock(&self.entries).get(&key_of(step)).cloned().unwrap_or_default()
+        let changes = lock(&self.changes);
+        changes.entries.get(&key_of(step)).or_else(|| Some(self.resumed(step)?.1)).cloned().unwrap_or_default()
     }
 
     /// Whether this run or an earlier one has begun the step.
     pub(super) fn contains(&self, step: &StepName) -> bool {
-        lock(&self.entries).contains_key(&key_of(step))
+        lock(&self.changes).entries.contains_key(&key_of(step)) || self.resumed(step).is_some()
     }
 
     /// Counts a step that is about to begin. Returns false if the job has too many.
     pub(super) fn reserve(&self, step: &StepName) -> bool {
-        let mut entries = lock(&self.entries);
-        entries.entry(key_of(step)).or_default();
-        entries.len() <= STEPS_MAX
+        self.edit(step, |_| {});
+        self.resumed.entries.len() + lock(&self.changes).added <= STEPS_MAX
+    }
+
+    /// Adds up a measure of all steps.
+    fn total(&self, measure: impl Fn(&StepEntry) -> usize) -> usize {
+        let changed = &lock(&self.changes).entries;
+        let unchanged = self.resumed.positions.iter().filter(|(key, _)| !changed.contains_key(key));
+        unchanged.map(|(_, position)| &self.resumed.entries[*position]).chain(changed.values()).map(measure).sum()
     }
 
     /// Adds up a measure of the steps that are in this state.
     pub(super) fn sum(&self, state: StepState, measure: impl Fn(&StepLine) -> usize) -> usize {
-        lock(&self.entries).values().map(|entry| &entry.step).filter(|step| step.state == state).map(measure).sum()
+        self.total(|entry| if entry.step.state == state { measure(&entry.step) } else { 0 })
     }
 
     pub(super) fn any(&self, holds: impl Fn(&StepEntry) -> bool) -> bool {
-        lock(&self.entries).values().any(holds)
+        self.total(|entry| holds(entry).into()) > 0
     }
 
     pub(super) fn edit(&self, step: &StepName, change: impl FnOnce(&mut StepEntry)) {
-        change(lock(&self.entries).entry(key_of(step)).or_default());
+        let Changes { entries, added } = &mut *lock(&self.changes);
+        let entry = entries.entry(key_of(step)).or_insert_with(|| {
+            let stored = self.resumed(step).map(|(_, entry)| entry.clone());
+            *added += usize::from(stored.is_none());
+            stored.unwrap_or_default()
+        });
+        change(entry);
     }
 }
 
@@ -69,10 +103,24 @@ impl Attempt {
     }
 
     async fn resume(&self) -> Result<StoredSteps, Halt> {
-        match self.update(StepChange::Resume).await {
-            Ok(StepHistory { key, steps, wait_ms: 0, .. }) => Ok(StoredSteps::new(key, steps.into_iter())),
-            Ok(StepHistory { wait_ms, .. }) => Err(self.steps.end(Outcome::Snoozed(Duration::from_millis(wait_ms)))),
+        let known = self.host.step_cache.take(&self.delivery);
+        match known.refresh(&self.client, &self.delivery).await {
+            Ok(Resume::Ready(steps)) => Ok(StoredSteps::new(steps)),
+            Ok(Resume::NotYet(wait_ms)) => Err(self.steps.end(Outcome::Snoozed(Duration::from_millis(wait_ms)))),
             Err(error) => Err(self.steps.fail(error)),
+        }
+    }
+
+    /// Lets the worker keep the steps that this run has read, unless the job ends with this outcome.
+    pub(crate) fn cache_steps(&self, outcome: &Outcome) {
+        let Some(history) = self.steps.history.get() else { return };
+        let comes_back = match outcome {
+            Outcome::Done(_) | Outcome::Unstored(_) | Outcome::Rejected(_) => false,
+            Outcome::Failed(_) => !self.is_last_of_job(&lock(&self.steps.state)),
+            _ => true,
+        };
+        if comes_back {
+            self.host.step_cache.put(&self.delivery, history.resumed.clone());
         }
     }
 
@@ -124,16 +172,24 @@ impl Attempt {
         Ok(())
     }
 
-    /// Repeats the request, and never the work, until the cluster has the step.
-    pub(super) async fn store(&self, name: &str, action: StepAction) -> Result<StepLine, Error> {
-        until_answered(|| operations::step(&self.client, &self.delivery, name, action.clone())).await
+    /// Waits until the cluster has the events that were sent so far. Any refusal only fails the attempt: `TooLarge`
+    /// means a full quota here, which may have room again for the next one.
+    pub(super) async fn flush_events(&self) -> Result<(), Halt> {
+        match self.emitter.get() {
+            // Boxed, because a job that never emits would otherwise carry the room for this wait.
+            Some(emitter) => Box::pin(emitter.flush()).await.map_err(|refusal| self.steps.fail(refusal)),
+            None => Ok(()),
+        }
     }
-}
 
-/// Moves the error of a queue without room into the answer, so that [`until_answered`] does not repeat the request.
-pub(super) async fn unless_full<T>(request: impl Future<Output = Result<T, Error>>) -> Result<Result<T, Error>, Error> {
-    match request.await {
-        Err(error) if !matches!(error.code, ErrorCode::QueueFull | ErrorCode::QueueDraining) => Err(error),
-        answer => Ok(answer),
+    /// Repeats the request, and never the work, until the cluster has the step.
+    pub(super) async fn store(&self, name: &str, action: StepAction) -> Result<StepLine, Halt> {
+        self.try_store(name, action).await?.map_err(|error| self.steps.refused(name, &error))
+    }
+
+    /// Like [`Self::store`], but leaves a refusal of the step to the caller.
+    pub(super) async fn try_store(&self, name: &str, action: StepAction) -> Result<Result<StepLine, Error>, Halt> {
+        self.flush_events().await?;
+        Ok(until_answered(|| operations::step(&self.client, &self.delivery, name, action.clone())).await)
     }
 }

@@ -16,44 +16,59 @@
 
 mod all;
 mod branch;
+mod calls;
 mod failures;
 mod first;
 mod history;
+mod maps;
 mod parallel;
+mod replay;
+mod resumed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 use trine_protocol::limits::{STEPS_MAX, TTL_MS_MAX};
-use trine_protocol::operations;
-use trine_protocol::queue::{JobState, StepAction, StepEntry, StepKind, StepLine, StepName, StepState, TakeStep};
+use trine_protocol::queue::{StepAction, StepEntry, StepKind, StepLine, StepName, StepState, TakeStep};
 use trine_protocol::{ErrorCode, Request};
 
 use crate::clock::ms;
 use crate::error::{Error, from_json, to_json};
 use crate::failure::{Failure, Fault, Outcome};
 use crate::job::{Attempt, Job};
-use crate::options::SendOptions;
-use crate::retry::until_answered;
-use crate::task::Task;
 pub(crate) use branch::BranchState;
 use branch::{Function, Halt, OnDrop};
 use failures::StoredFailure;
-use history::{StoredSteps, unless_full};
+use history::StoredSteps;
 pub use parallel::Branch;
+pub(crate) use resumed::StepCache;
 
 const VALUE: &str = "the value of a step";
 /// The longest snooze of a job that its waits may fail to wake.
 const SNOOZE_IN_DOUBT: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
-    /// Set while the function of a step is being polled. True in the last attempt of that function.
-    static INSIDE_A_STEP: bool;
+    /// Set while the function of a step is being polled.
+    static INSIDE_A_STEP: RunningFunction;
+}
+
+struct RunningFunction {
+    name: String,
+    is_last_attempt: bool,
+}
+
+fn refuse_inside_a_step(StepName { name, .. }: &StepName) -> Result<(), Error> {
+    if INSIDE_A_STEP.try_with(|_| ()).is_err() {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "step '{name}' is inside a step, which a later attempt would skip: put it after that one"
+    )))
 }
 
 /// The kind and the name of a step, in a form that has an order.
@@ -94,12 +109,15 @@ struct State {
     has_renewed_attempts: bool,
     /// How many requests to ignore or abandon waits have no answer, because the handler has dropped their future.
     unanswered_updates: u32,
+    /// The answer for each patch that the handler has asked about.
+    patches: BTreeMap<String, Arc<OnceCell<bool>>>,
 }
 
 impl Attempt {
     /// Runs a handler until it returns or halts. `branch` is that of its job.
     pub(crate) async fn run_handler(&self, branch: &BranchState, handler: impl Future<Output = Outcome>) -> Outcome {
         let mut returned = branch.run(handler).await;
+        self.send_held(branch);
         let snooze = match &returned {
             Some(Outcome::Failed(fault)) => self.snooze_if_outage(fault).await,
             _ => None,
@@ -128,6 +146,10 @@ impl Attempt {
                 outcome => outcome,
             },
         }
+    }
+
+    fn is_last_of_job(&self, state: &State) -> bool {
+        if state.has_renewed_attempts { self.attempts_max == 1 } else { self.is_last }
     }
 }
 
@@ -201,11 +223,10 @@ impl Drop for Claim<'_> {
 impl Job {
     /// Whether a failure would be final now: inside a step that of its function, and otherwise that of the job.
     pub fn is_last_attempt(&self) -> bool {
-        let Attempt { steps, is_last, attempts_max, .. } = &*self.attempt;
         let has_just_failed = self.branch.facts().just_failed.is_some();
-        let mut state = lock(&steps.state);
-        let of_job = if state.has_renewed_attempts { *attempts_max == 1 } else { *is_last };
-        let is_last = INSIDE_A_STEP.try_with(|of_step| *of_step).unwrap_or(of_job || has_just_failed);
+        let mut state = lock(&self.attempt.steps.state);
+        let of_job = self.attempt.is_last_of_job(&state);
+        let is_last = INSIDE_A_STEP.try_with(|function| function.is_last_attempt).unwrap_or(of_job || has_just_failed);
         state.expects_retry |= !is_last;
         is_last
     }
@@ -219,8 +240,9 @@ impl Job {
     /// systems, which is the same in every attempt.
     ///
     /// The handler is also dropped at an interruption or a refused request. Calls of `step` may run side by side,
-    /// whereas `sleep`, `wait` and `call` borrow the job mutably, and so need [`Job::all`] for that.
+    /// whereas `sleep`, `wait`, `call` and `map` borrow the job mutably, and so need [`Job::all`] for that.
     ///
+    /// - A result may have 1 MiB of JSON. A job may have 10,000 steps, with 64 MiB in all.
     /// - The error has its text and `is_rejection()`, and is the same in every replay. To tell more cases apart, return
     ///   them as the step's value, such as an enum.
     /// - In `try_join!`, an error returns only after the steps beside it have ended. Of several errors, the one whose
@@ -278,7 +300,8 @@ impl Job {
         self.take_wait(StepKind::Sleep, name, StepAction::Sleep(ms(time))).await.map(drop)
     }
 
-    /// A step that waits, as [`Job::sleep`] does, for the value of [`Task::signal`]. Returns None after the timeout.
+    /// A step that waits, as [`Job::sleep`] does, for the value of [`Task::signal`](crate::Task::signal). Returns None
+    /// after the timeout.
     ///
     /// # Errors
     /// Those of [`Job::sleep`]; [`Error::Json`] if the value does not fit `T`.
@@ -292,54 +315,8 @@ impl Job {
         (line.state != StepState::TimedOut).then(|| from_json("the signal", line.value.as_bytes())).transpose()
     }
 
-    /// A step that sends a task once, and waits for its result as [`Job::sleep`] does.
-    ///
-    /// # Errors
-    /// Those of [`Job::sleep`]; [`Error::NoResult`] if the called job is dead or gone.
-    pub async fn call<A, O>(&mut self, name: &str, task: &Task<A, O>, args: &A) -> Result<O, Error>
-    where
-        A: Serialize + DeserializeOwned,
-        O: DeserializeOwned,
-    {
-        self.call_with(name, task, args, &SendOptions::new()).await
-    }
-
-    /// [`Job::call`] with options. The step sends its job once, so that takes no unique key and no deduplication id.
-    ///
-    /// # Errors
-    /// Those of [`Job::call`].
-    pub async fn call_with<A, O>(
-        &mut self,
-        name: &str,
-        task: &Task<A, O>,
-        args: &A,
-        options: &SendOptions,
-    ) -> Result<O, Error>
-    where
-        A: Serialize + DeserializeOwned,
-        O: DeserializeOwned,
-    {
-        let Attempt { client, delivery, steps, .. } = &*self.attempt;
-        let called = task.job(args, options);
-        let send = async {
-            let mut called = called.map_err(|error| steps.fail(error))?;
-            // The step stores the result, so the called job need not.
-            called.keep_ms = 0;
-            let call = || unless_full(operations::call(client, client.ring(), delivery, name, called.clone()));
-            // A full queue is an error, because it may be waiting for this very job.
-            until_answered(call).await.and_then(|answer| answer).map_err(|error| steps.refused(name, &error))
-        };
-        let line = self.take(&StepName { kind: StepKind::Call, name: name.to_owned() }, send).await?;
-        match line.state {
-            StepState::Failed => Err(Error::NoResult { state: JobState::Dead, reason: line.value }),
-            _ => Ok(self.decode("the result", &line).await),
-        }
-    }
-
     async fn take_wait(&self, kind: StepKind, name: &str, action: StepAction) -> Result<StepLine, Error> {
-        let attempt = &self.attempt;
-        let store = async { attempt.store(name, action).await.map_err(|error| attempt.steps.refused(name, &error)) };
-        self.take(&StepName { kind, name: name.to_owned() }, store).await
+        self.take(&StepName { kind, name: name.to_owned() }, self.attempt.store(name, action)).await
     }
 
     async fn run_function<T, F>(&self, of: &Function, code: impl FnOnce(String) -> F) -> Result<StepLine, Halt>
@@ -350,23 +327,24 @@ impl Job {
         let attempt = &self.attempt;
         let history = attempt.history().await?;
         let attempts_max = if of.attempts_max == 0 { attempt.attempts_max } else { of.attempts_max };
-        let is_last = history.get(&of.step()).failures + 1 >= attempts_max;
+        let is_last_attempt = history.get(&of.step()).failures + 1 >= attempts_max;
         let has_ended = AtomicBool::new(false);
         let _unless_ended = OnDrop(&self.branch, |facts| {
             facts.dropped.extend((!has_ended.load(Ordering::Relaxed)).then(|| of.clone()));
         });
 
-        let key = format!("{}:{}", history.key, of.name);
-        let encoded = INSIDE_A_STEP.scope(is_last, code(key)).await.map(|value| {
+        let running = RunningFunction { name: of.name.clone(), is_last_attempt };
+        let encoded = INSIDE_A_STEP.scope(running, code(history.idempotency_key(&of.name))).await.map(|value| {
             // A value that cannot be read back would fail every later attempt.
             to_json(VALUE, &value).and_then(|json| from_json::<T>(VALUE, json.as_bytes()).map(|_| json))
         });
         // The rare ways are boxed, because every step would otherwise carry the room for their requests.
         let refuse = |why| Box::pin(attempt.result_refused(of, why));
         let line = match encoded {
-            Ok(Ok(json)) => match attempt.store(&of.name, StepAction::Run(json)).await {
-                Err(error) if error.code == ErrorCode::TooLarge => refuse(error.to_string()).await,
-                stored => stored.map_err(|error| attempt.steps.refused(&of.name, &error)),
+            Ok(Ok(json)) => match attempt.try_store(&of.name, StepAction::Run(json)).await {
+                Ok(Err(error)) if error.code == ErrorCode::TooLarge => refuse(error.to_string()).await,
+                Ok(stored) => stored.map_err(|error| attempt.steps.refused(&of.name, &error)),
+                Err(halt) => Err(halt),
             },
             Ok(Err(error)) => refuse(error.to_string()).await,
             Err(failure) => Box::pin(attempt.function_failed(of, failure)).await,
@@ -375,27 +353,24 @@ impl Job {
         line
     }
 
-    /// Returns the outcome of a step, and does its `work` first if it has none.
+    /// Returns the outcome of a step, and does its `work` first if it has none, or is an early signal.
     async fn take(
         &self,
         step: &StepName,
         work: impl Future<Output = Result<StepLine, Halt>>,
     ) -> Result<StepLine, Error> {
-        let (steps, name) = (&self.attempt.steps, &step.name);
-        if INSIDE_A_STEP.try_with(|_| ()).is_ok() {
-            let why =
-                format!("step '{name}' is inside a step, which a later attempt would skip: put it after that one");
-            return Err(Error::invalid(why));
-        }
+        let steps = &self.attempt.steps;
+        refuse_inside_a_step(step)?;
         let mut claim = self.branch.or_halt(self.claim(step)).await;
         // To take a dropped function again is not to go on without it.
         self.branch.facts().dropped.retain(|function| function.step() != *step);
         let history = self.prepare().await;
-        if self.branch.is_child && steps.next_abandonment(step).is_stored(history) {
+        self.reach(history, step);
+        if self.branch.is_child() && steps.next_abandonment(step).is_stored(history) {
             return self.branch.or_halt(Err(Halt::Abandoned(step.clone()))).await;
         }
-        let mut line = history.get(step).step;
-        if line.state == StepState::Waiting {
+        let StepEntry { step: mut line, early, .. } = history.get(step);
+        if line.state == StepState::Waiting || early {
             line = self.begin(history, step, work).await;
         }
         self.branch.facts().last_age_ms = line.age_ms;
@@ -418,6 +393,7 @@ impl Job {
                 self.branch.facts().just_failed = None;
             }
         }
+        lock(&self.branch.trail).pass(step);
         Ok(line)
     }
 
@@ -442,7 +418,7 @@ impl Job {
         self.branch.work(self.attempt.history()).await
     }
 
-    /// Does the work of a step that has no outcome, if the branch may begin one.
+    /// Does the work of a step, if the branch may begin one.
     async fn begin(
         &self,
         history: &StoredSteps,
@@ -454,6 +430,9 @@ impl Job {
         branch.go_on_when(|facts| facts.running == 0 || facts.unhandled.is_empty()).await;
         let check_not_ended = || {
             self.check().map_err(|stop| steps.fail(stop))?;
+            if let Some(emitter) = self.attempt.emitter.get() {
+                emitter.check().map_err(|refusal| steps.fail(refusal))?;
+            }
             if lock(&steps.state).ending.is_some() { Err(Halt::Ended) } else { Ok(()) }
         };
         let checked_work = async {
@@ -477,9 +456,16 @@ impl Job {
             if known.awaited { Ok(known.step) } else { work.await }
         };
         // Boxed, because each await above would otherwise have its own room for the function.
-        let line = StepLine { age_ms: 0, ..branch.work(Box::pin(checked_work)).await };
-        history.edit(step, |entry| entry.step.clone_from(&line));
-        lock(&steps.state).has_renewed_attempts |= step.kind == StepKind::Run;
+        let mut line = branch.work(Box::pin(checked_work)).await;
+        let mut was_early = false;
+        history.edit(step, |entry| {
+            was_early = std::mem::take(&mut entry.early);
+            // An early signal keeps its rank among the outcomes. Any other one is newer than all that were resumed.
+            line.age_ms = if was_early { entry.step.age_ms } else { 0 };
+            entry.step.clone_from(&line);
+        });
+        let has_new_outcome = matches!(step.kind, StepKind::Run | StepKind::Call) && line.state != StepState::Waiting;
+        lock(&steps.state).has_renewed_attempts |= was_early || has_new_outcome;
         line
     }
 

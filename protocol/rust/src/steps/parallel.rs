@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 
 use super::branch::Facts;
+use super::lock;
 use crate::failure::{Failure, Outcome};
 use crate::job::Job;
 
@@ -47,9 +48,10 @@ pub(super) struct Ran<T> {
 
 impl Job {
     pub(super) async fn fork<T>(&self, branches: Vec<Branch<'_, T>>) -> Vec<Ran<T>> {
-        let mut running = Vec::new();
+        let (mut children, mut running) = (Vec::new(), Vec::new());
         for Branch { label, start } in branches {
             let state = Arc::new(self.branch.child());
+            children.push(state.clone());
             let code = start(Job { attempt: self.attempt.clone(), branch: state.clone() });
             running.push(async move {
                 let output = state.run(code).await;
@@ -60,7 +62,10 @@ impl Job {
                 Ran { label, output, snooze, facts: std::mem::take(&mut *state.facts()) }
             });
         }
-        join_all(running).await
+        let ran = join_all(running).await;
+        let trails = Vec::from_iter(children.iter().map(|child| std::mem::take(&mut *lock(&child.trail))));
+        lock(&self.branch.trail).join(trails);
+        ran
     }
 
     /// Halts this branch with the halts and snoozes of those that it has started. Never returns.

@@ -14,18 +14,19 @@ use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
 use trine_protocol::operations::{self, Retries, result_wanted_ms};
-use trine_protocol::queue::{Delivery, DeliveryTerms, QueueReceipt};
+use trine_protocol::queue::{Delivery, DeliveryTerms, Header, QueueReceipt};
 
 use super::handler::Handler;
 use super::intake::{Asked, Intake, Slots};
 use super::lease::Lease;
 use super::panics;
 use super::permissions;
-use super::report::Report;
+use super::report::{Destination, Report};
 use super::start::Start;
 use super::suspects::{self, Admission};
 use crate::arguments::Body;
 use crate::clock::{self, ms};
+use crate::events::Emitter;
 use crate::failure::{Fault, Outcome};
 use crate::job::Attempt;
 
@@ -57,6 +58,8 @@ struct Work<'a> {
     admission: Admission,
     /// A handler that still blocks its thread after the attempt has ended.
     stuck: Option<JoinHandle<Outcome>>,
+    /// Set once a handler that has emitted events has its outcome.
+    emitter: Option<Arc<Emitter>>,
 }
 
 /// Runs one job and reports on it. `queue` may be a partition.
@@ -78,6 +81,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         handler: None,
         admission: Admission::new(asked.holds_back),
         stuck: None,
+        emitter: None,
     };
 
     let confirmed = lease.confirm().await;
@@ -94,22 +98,17 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
+    if let Some(emitter) = work.emitter.take() {
+        outcome = while_renewing(Box::pin(emitter.finish(outcome)), renewing.as_mut(), &mut is_lost).await;
+    }
     if let Some(began) = work.timed_out_start
         && matches!(outcome, Outcome::Failed(_))
     {
         let (elections, queue, job) = (&intake.service.elections, &receipt.queue, receipt.receipt.id);
         // The handler may have spent its time waiting for the cluster, or for one of its groups.
-        let mut asking =
+        let asking =
             Box::pin(async move { first_lease.has_met_outage().await || elections.was_group_away(queue, began).await });
-        let was_away = tokio::select! {
-            biased;
-            was_away = &mut asking => was_away,
-            _ = renewing.as_mut(), if !is_lost => {
-                is_lost = true;
-                asking.await
-            }
-        };
-        if was_away {
+        if while_renewing(asking, renewing.as_mut(), &mut is_lost).await {
             tracing::warn!(queue, job, "a job has timed out in an outage, and goes back without using an attempt");
             outcome = Outcome::GIVEN_BACK;
         }
@@ -132,11 +131,22 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
             drop(slot);
         }));
     }
-    let mut reporting = pin!(work.report(outcome, slot));
+    while_renewing(pin!(work.report(outcome, slot)), renewing, &mut is_lost).await;
+}
+
+/// Awaits `work` to its end, and renews the lease meanwhile unless the job is lost.
+async fn while_renewing<T>(
+    mut work: impl Future<Output = T> + Unpin,
+    renewing: Pin<&mut impl Future>,
+    is_lost: &mut bool,
+) -> T {
     tokio::select! {
         biased;
-        () = &mut reporting => {}
-        _ = renewing, if !is_lost => reporting.await,
+        output = &mut work => output,
+        _ = renewing, if !*is_lost => {
+            *is_lost = true;
+            work.await
+        }
     }
 }
 
@@ -160,10 +170,17 @@ impl Work<'_> {
         self.attempt_number() >= self.attempts_max()
     }
 
-    /// How long the result is to stay; 0 if none is stored.
-    fn keep_ms(&self) -> u64 {
+    fn destination(&self) -> Destination {
         let of_task = self.handler.map_or(0, |handler| ms(handler.task.keep));
-        of_task.max(result_wanted_ms(&self.delivery).unwrap_or(0))
+        if !operations::is_called(&self.delivery) {
+            let keep_ms = of_task.max(result_wanted_ms(&self.delivery).unwrap_or(0));
+            return if keep_ms == 0 { Destination::Nowhere } else { Destination::Cache { keep_ms } };
+        }
+        match (self.delivery.header(Header::ITEM), of_task) {
+            (None, _) => Destination::Caller,
+            (Some(_), 0) => Destination::Map,
+            (Some(_), keep_ms) => Destination::Cache { keep_ms },
+        }
     }
 
     async fn run(&mut self, mut loss: Loss<'_>) -> Outcome {
@@ -181,9 +198,8 @@ impl Work<'_> {
             return Outcome::Rejected(Fault::new("WorkerLost: the worker of the last attempt has never reported"));
         }
         let service = &self.intake.service;
-        // The result of a called job goes to its caller's steps, and not to the cache.
-        if self.keep_ms() > 0 && !operations::is_called(&self.delivery) {
-            let need = permissions::on_records("write", service.client.ring(), &self.receipt.queue);
+        if matches!(self.destination(), Destination::Cache { .. }) {
+            let need = permissions::to_store_results(service.client.ring(), &self.receipt.queue);
             let is_missing = tokio::select! {
                 biased;
                 is_missing = service.lacks(&need) => is_missing,
@@ -207,12 +223,17 @@ impl Work<'_> {
         if stopping.is_cancelled() {
             return Outcome::GIVEN_BACK;
         }
-        self.run_handler(handler, body, loss).await
+        let attempt = self.new_attempt(handler);
+        let outcome = self.run_handler(handler, &attempt, body, loss).await;
+        attempt.cache_steps(&outcome);
+        self.emitter = attempt.emitter.get().cloned();
+        outcome
     }
 
-    async fn run_handler(&mut self, handler: &Arc<Handler>, body: Body, mut loss: Loss<'_>) -> Outcome {
+    fn new_attempt(&self, handler: &Handler) -> Arc<Attempt> {
         let service = &self.intake.service;
-        let attempt = Arc::new(Attempt {
+        Arc::new(Attempt {
+            host: service.host.clone(),
             client: service.client_of_handlers.clone(),
             delivery: self.receipt.clone(),
             visibility_ms: self.visibility_ms,
@@ -222,14 +243,30 @@ impl Work<'_> {
             is_last: self.is_last_attempt(),
             attempts_max: self.attempts_max().saturating_sub(self.terms.excused),
             retries: self.retries(),
+            keep_ms: ms(handler.task.keep),
             stop: Default::default(),
+            timer: Default::default(),
             steps: Default::default(),
+            emitter: Default::default(),
+            saves: Default::default(),
+            has_read_progress: Default::default(),
             panic_location: Default::default(),
-        });
+        })
+    }
+
+    async fn run_handler(
+        &mut self,
+        handler: &Arc<Handler>,
+        attempt: &Arc<Attempt>,
+        body: Body,
+        mut loss: Loss<'_>,
+    ) -> Outcome {
+        let service = &self.intake.service;
         let (task, queue, id) = (handler.task.name, &self.receipt.queue, self.delivery.id);
         let _listed = service.presence.list(self.receipt, task);
         let span = tracing::info_span!("job", task, queue, id, attempt = attempt.number);
-        let running = handler.clone().run(body, attempt.clone(), self.keep_ms() > 0).instrument(span);
+        let keeps_result = self.destination() != Destination::Nowhere;
+        let running = handler.clone().run(body, attempt.clone(), keeps_result).instrument(span);
         let began = handler.task.timeout.map(|_| service.elections.begin_attempt(queue));
         let start = Arc::new(Start::default());
         let mut running = service.runtime_of_handlers.spawn({
@@ -246,9 +283,9 @@ impl Work<'_> {
         };
         let interruption = tokio::select! {
             biased;
-            ended = &mut running => return outcome_of(ended, &attempt),
+            ended = &mut running => return outcome_of(ended, attempt),
             why = &mut loss => Interruption::Lost(why),
-            limit = start.elapsed(handler.task.timeout) => Interruption::Timeout(limit),
+            limit = start.elapsed(&attempt.timer, handler.task.timeout) => Interruption::Timeout(limit),
             () = grace_over => Interruption::GraceOver,
         };
         if start.prevent() {
@@ -266,7 +303,7 @@ impl Work<'_> {
             ended = &mut cleaning_up => ended,
             _ = loss, if !matches!(interruption, Interruption::Lost(_)) => cleaning_up.await,
         };
-        interruption.outcome(ended.map(|ended| outcome_of(ended, &attempt)))
+        interruption.outcome(ended.map(|ended| outcome_of(ended, attempt)))
     }
 
     /// Waits for a handler that is told to stop. None if it has not returned in time.
@@ -293,6 +330,17 @@ impl Work<'_> {
                     self.report_alone(outcome).await;
                 }
             }
+            (Outcome::Done(Some(result)), Some(slot)) if self.destination() == Destination::Map => {
+                let delivery = self.receipt.clone();
+                // A map takes a plain acknowledgement for `null`, which saves a request.
+                let is_finished = match String::from_utf8_lossy(result) {
+                    json if json == "null" => self.intake.acknowledge(delivery, slot).await,
+                    json => self.intake.finish_item(delivery, json.into_owned(), slot).await,
+                };
+                if !is_finished {
+                    self.report_alone(outcome).await;
+                }
+            }
             (Outcome::Done(Some(_)), Some(slot)) => {
                 self.intake.store_with_batch(slot, self.report_alone(outcome)).await
             }
@@ -314,8 +362,7 @@ impl Work<'_> {
             task: self.handler.map_or("", |handler| handler.task.name),
             attempt: self.attempt_number(),
             retries: self.retries(),
-            keep_ms: self.keep_ms(),
-            is_called: operations::is_called(&self.delivery),
+            destination: self.destination(),
             admission: &self.admission,
         };
         Box::pin(report.send(outcome)).await;

@@ -6,10 +6,10 @@
 //! and a poll waits with those.
 //!
 //! A result needs a request of its own. Its job hands its slot to the batch too, and sends the result right before the
-//! batch is sent. So both leave in one write, and share a sync of the node's disk.
+//! batch is sent. So both leave in one write, and share a sync of the node's disk. The results of a map's jobs
+//! share a request too, which leaves in the same way.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,12 +24,14 @@ use trine_protocol::queue::{ATTEMPTS_DEFAULT, Dequeue, QueueReceipt};
 
 use super::delivery;
 use super::handler::Handler;
+use super::items::Items;
 use super::permissions::{self, RECHECK_AFTER};
 use super::service::{CONSUMER, Service};
 use super::suspects;
 use crate::clock;
 use crate::error::Error;
 use crate::failure::Outcome;
+use crate::host::Load;
 use crate::retry::{is_refusal, pause_after};
 
 /// A poll is short, because a drain lets it end. Dropping it could lose an answer, whose jobs would then stay hidden
@@ -49,16 +51,12 @@ pub(super) struct Intake {
     pub(super) service: Arc<Service>,
     pub(super) queue: String,
     pub(super) handlers: Handlers,
-    concurrency: usize,
+    load: Arc<Load>,
     /// The queue with its number of partitions, and since when that is known.
     partitions: Mutex<(Arc<Queue>, Instant)>,
-    /// The jobs that may yet join a batch.
-    running: AtomicUsize,
     succeeded: mpsc::UnboundedSender<Succeeded>,
     /// Bounds the jobs that have given up their slots before their results are stored.
     results_without_slot: Semaphore,
-    /// The slots of handlers that block a thread although they were stopped.
-    stuck: AtomicUsize,
 }
 
 /// What a job has to know of the request that has brought it.
@@ -76,10 +74,18 @@ impl Asked {
     }
 }
 
+/// What a batch does for a job.
+enum Ending {
+    Ack(QueueReceipt),
+    /// Gives this result to the job's map.
+    Item(QueueReceipt, String),
+    /// The job sends its result itself.
+    OwnRequest,
+}
+
 /// A job that waits for a batch of acknowledgements.
 struct Succeeded {
-    /// None if the job sends a result instead.
-    delivery: Option<QueueReceipt>,
+    ending: Ending,
     slot: Slots,
     /// Tells the job that the batch has acknowledged it, or that it is time for its result. Dropped if the batch fails.
     reply: oneshot::Sender<()>,
@@ -91,6 +97,7 @@ struct Batch {
     acks: Acks,
     /// The job of each acknowledgement.
     waiting: Vec<oneshot::Sender<()>>,
+    items: Items,
     slots: Option<Slots>,
 }
 
@@ -98,12 +105,16 @@ impl Batch {
     /// Lets the jobs that have a result send it, and gathers the rest.
     fn release_results(jobs: Vec<Succeeded>) -> Self {
         let mut batch = Self::default();
-        for Succeeded { delivery, slot, reply } in jobs {
-            if let Some(delivery) = delivery {
-                batch.acks.deliveries.push(delivery);
-                batch.waiting.push(reply);
-            } else {
-                let _ = reply.send(());
+        for Succeeded { ending, slot, reply } in jobs {
+            match ending {
+                Ending::Ack(delivery) => {
+                    batch.acks.deliveries.push(delivery);
+                    batch.waiting.push(reply);
+                }
+                Ending::Item(delivery, result) => batch.items.push(delivery, result, reply),
+                Ending::OwnRequest => {
+                    let _ = reply.send(());
+                }
             }
             match &mut batch.slots {
                 Some(slots) => slots.merge(slot),
@@ -115,18 +126,17 @@ impl Batch {
 }
 
 impl Intake {
-    pub(super) fn start(service: Arc<Service>, queue: String, handlers: Handlers, concurrency: usize) {
+    pub(super) fn start(service: Arc<Service>, queue: String, handlers: Handlers) {
+        let load = service.host.loads[&queue].clone();
         let (succeeded, to_acknowledge) = mpsc::unbounded_channel();
         let intake = Arc::new(Self {
             service,
             partitions: Mutex::new((Arc::new(Queue::new(&queue)), clock::now())),
             queue,
             handlers,
-            concurrency,
-            running: AtomicUsize::new(0),
             succeeded,
-            results_without_slot: Semaphore::new(concurrency),
-            stuck: AtomicUsize::new(0),
+            results_without_slot: Semaphore::new(load.concurrency),
+            load,
         });
         intake.service.work.spawn(intake.clone().poll_until_stopped());
         // A drain need not wait for this task, because each job waits until its batch is sent.
@@ -158,7 +168,7 @@ impl Intake {
 
     async fn poll_until_stopped(self: Arc<Self>) {
         let service = &self.service;
-        let free = Arc::new(Semaphore::new(self.concurrency));
+        let free = Arc::new(Semaphore::new(self.load.concurrency));
         let permission = permissions::to_take(&self.queue);
         let mut is_in_outage = false;
         while let Some(Ok(mut slots)) = service.stopping.run_until_cancelled(free.clone().acquire_owned()).await {
@@ -206,19 +216,24 @@ impl Intake {
     fn start_jobs(self: &Arc<Self>, received: Received, mut slots: Slots, asked: Asked) {
         for delivery in received.deliveries {
             let slot = slots.split(1).expect("a node delivers no more jobs than it is asked for");
-            self.running.fetch_add(1, Relaxed);
+            self.load.running.fetch_add(1, Relaxed);
             self.service.work.spawn(delivery::work(self.clone(), received.queue.clone(), delivery, slot, asked));
         }
     }
 
     /// Notes that a job has its outcome. If it goes on to a batch, it must do so without a pause.
     pub(super) fn note_ended(&self) {
-        self.running.fetch_sub(1, Relaxed);
+        self.load.running.fetch_sub(1, Relaxed);
     }
 
     /// Acknowledges a job with the next batch. Returns whether that has worked: a batch is not repeated.
     pub(super) async fn acknowledge(&self, delivery: QueueReceipt, slot: Slots) -> bool {
-        self.join_batch(Some(delivery), slot).await
+        self.join_batch(Ending::Ack(delivery), slot).await
+    }
+
+    /// The same for a job of a map, with its result.
+    pub(super) async fn finish_item(&self, delivery: QueueReceipt, result: String, slot: Slots) -> bool {
+        self.join_batch(Ending::Item(delivery, result), slot).await
     }
 
     /// Runs `store` right before the next batch, which fills the slot. If too many results are under way, it runs at
@@ -226,44 +241,50 @@ impl Intake {
     pub(super) async fn store_with_batch(&self, slot: Slots, store: impl Future<Output = ()>) {
         let room = self.results_without_slot.try_acquire();
         if room.is_ok() {
-            self.join_batch(None, slot).await;
+            self.join_batch(Ending::OwnRequest, slot).await;
         }
         store.await;
     }
 
-    async fn join_batch(&self, delivery: Option<QueueReceipt>, slot: Slots) -> bool {
+    async fn join_batch(&self, ending: Ending, slot: Slots) -> bool {
         let (reply, answer) = oneshot::channel();
-        let _ = self.succeeded.send(Succeeded { delivery, slot, reply });
+        let _ = self.succeeded.send(Succeeded { ending, slot, reply });
         answer.await.is_ok()
     }
 
     async fn acknowledge_in_batches(self: Arc<Self>, mut succeeded: mpsc::UnboundedReceiver<Succeeded>) {
         // With more batches at a time than the slots need, small ones would never merge again.
-        let in_flight = Arc::new(Semaphore::new(self.concurrency.div_ceil(BATCH_MAX as usize)));
+        let in_flight = Arc::new(Semaphore::new(self.load.concurrency.div_ceil(BATCH_MAX as usize)));
         while let Some(first) = succeeded.recv().await {
             let turn = in_flight.clone().acquire_owned().await;
             let mut batch = vec![first];
             // Short jobs that have started together can end in one batch.
             let linger_end = clock::now() + LINGER;
-            while batch.len() < BATCH_MAX as usize && (!succeeded.is_empty() || self.running.load(Relaxed) > 0) {
+            while batch.len() < BATCH_MAX as usize && (!succeeded.is_empty() || self.load.running.load(Relaxed) > 0) {
                 let room = BATCH_MAX as usize - batch.len();
                 if timeout_at(linger_end, succeeded.recv_many(&mut batch, room)).await.is_err() {
                     break;
                 }
             }
             // This thread runs tasks in the order in which they wake: the results, the batch, and then the writer.
-            let batch = Batch::release_results(batch);
+            let Batch { acks, waiting, items, slots } = Batch::release_results(batch);
             let intake = self.clone();
             // A drain has to wait for the answer, whose jobs would otherwise stay hidden and use up an attempt.
             self.service.work.spawn(async move {
-                intake.acknowledge_and_take(batch).await;
+                let finishing = items.finish(&intake.service.client);
+                tokio::join!(biased; finishing, intake.acknowledge_and_take(acks, waiting, slots));
                 drop(turn);
             });
         }
     }
 
     /// Acknowledges jobs, and fills their slots with new ones unless the worker stops.
-    async fn acknowledge_and_take(self: &Arc<Self>, Batch { acks, waiting, slots }: Batch) {
+    async fn acknowledge_and_take(
+        self: &Arc<Self>,
+        acks: Acks,
+        waiting: Vec<oneshot::Sender<()>>,
+        slots: Option<Slots>,
+    ) {
         let client = &self.service.client;
         let results = match slots.filter(|_| !self.service.stopping.is_cancelled()) {
             None => ack_all(client, &acks).await,
@@ -288,15 +309,15 @@ impl Intake {
     /// have all slots of a queue, or all threads of their runtime.
     pub(super) async fn keep_slot_of_stuck(self: Arc<Self>, handler: JoinHandle<Outcome>, _slot: Slots) {
         let service = &self.service;
-        let of_queue = self.stuck.fetch_add(1, Relaxed) + 1;
+        let of_queue = self.load.stuck.fetch_add(1, Relaxed) + 1;
         let of_worker = service.stuck.fetch_add(1, Relaxed) + 1;
         let is_used_up =
-            of_queue >= self.concurrency || of_worker >= service.runtime_of_handlers.metrics().num_workers();
+            of_queue >= self.load.concurrency || of_worker >= service.runtime_of_handlers.metrics().num_workers();
         if is_used_up && !service.stopping.is_cancelled() {
             service.stop_with(Error::Stuck { handlers: of_worker });
         }
         let _ = handler.await;
-        self.stuck.fetch_sub(1, Relaxed);
+        self.load.stuck.fetch_sub(1, Relaxed);
         service.stuck.fetch_sub(1, Relaxed);
     }
 }

@@ -21,6 +21,7 @@ mod delivery;
 mod elections;
 mod handler;
 mod intake;
+mod items;
 mod lease;
 mod level;
 mod panics;

@@ -1,7 +1,7 @@
 //! Asks the cluster which permissions the worker lacks, so that no job does its work and then dies for one.
 //!
-//! A *need* is a permission without which some jobs have to wait. A *want* is one that the worker can do without. Both
-//! are lines of the access file. If a check fails, the worker goes on with what it knew before.
+//! A *need* is a permission without which some jobs have to wait, written as a line of the access file. If a check
+//! fails, the worker goes on with what it knew before.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -27,9 +27,9 @@ pub(super) fn to_take(queue: &str) -> String {
     format!("queue:take {queue}")
 }
 
-/// The permission for the results, progress and tracebacks of a queue, or of one partition.
-pub(super) fn on_records(action: &str, ring: &Ring, queue: &str) -> String {
-    format!("cache:{action} {}*", ring.record_key(queue, 0).trim_end_matches('0'))
+/// The permission for the results of a queue, or of one partition.
+pub(super) fn to_store_results(ring: &Ring, queue: &str) -> String {
+    format!("cache:write {}*", ring.record_key(queue, 0).trim_end_matches('0'))
 }
 
 #[derive(Default)]
@@ -44,7 +44,6 @@ struct State {
     needs_of_tasks: Vec<Vec<String>>,
     /// Those of the tasks, and those that jobs have added.
     needs: BTreeSet<String>,
-    wants: BTreeSet<String>,
     /// The needs of the last check that a node has answered.
     checked: BTreeSet<String>,
     missing: BTreeSet<String>,
@@ -58,11 +57,10 @@ impl Permissions {
     pub(super) fn new(ring: &Ring, queues: &BTreeMap<String, Handlers>) -> Self {
         let mut state = State::default();
         for (queue, handlers) in queues {
-            state.wants.extend(["read", "write"].map(|action| on_records(action, ring, queue)));
             for handler in handlers.values() {
                 let mut needs = vec![to_take(queue)];
                 if !handler.task.keep.is_zero() {
-                    needs.push(on_records("write", ring, queue));
+                    needs.push(to_store_results(ring, queue));
                 }
                 state.needs.extend(needs.iter().cloned());
                 state.needs_of_tasks.push(needs);
@@ -130,13 +128,12 @@ impl Service {
 
 impl State {
     fn has_all_needs(&self) -> bool {
-        self.needs.is_disjoint(&self.missing)
+        self.missing.is_empty()
     }
 
     fn request(&self) -> CheckPermissions {
         let mut request = CheckPermissions::default();
         request.needs.extend(self.needs.iter().cloned());
-        request.wants.extend(self.wants.difference(&self.needs).cloned());
         request
     }
 
@@ -168,20 +165,16 @@ impl State {
     fn advice(&self, identity: &str) -> String {
         let quoted = self.missing.iter().map(|line| serde_json::Value::from(line.as_str()).to_string());
         let lines = Vec::from_iter(quoted).join(", ");
-        let effects = BTreeSet::from_iter(self.missing.iter().map(|line| self.effect_of_missing(line)));
+        let effects = BTreeSet::from_iter(self.missing.iter().map(|line| effect_of_missing(line)));
         let effects = Vec::from_iter(effects).join("; ");
         format!("missing permissions: add to 'may' of [identity.{identity}]: {lines} (until then, {effects})")
     }
+}
 
-    fn effect_of_missing(&self, line: &str) -> &'static str {
-        if line.starts_with("queue:take") {
-            "the jobs of those queues wait"
-        } else if self.needs.contains(line) {
-            "jobs whose result is to be stored wait"
-        } else if line.starts_with("cache:write") {
-            "progress and tracebacks are not stored"
-        } else {
-            "progress cannot be read"
-        }
+fn effect_of_missing(line: &str) -> &'static str {
+    if line.starts_with("queue:take") {
+        "the jobs of those queues wait"
+    } else {
+        "jobs whose result is to be stored wait"
     }
 }

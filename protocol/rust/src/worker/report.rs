@@ -8,11 +8,26 @@ use trine_protocol::operations::{self, Retries};
 use trine_protocol::queue::{AckWhich, Decline, Declined, Nack, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
 
+use super::items;
 use super::service::Service;
 use super::suspects::Admission;
 use crate::clock::ms;
 use crate::failure::{Fault, Outcome};
-use crate::retry::until_answered;
+use crate::retry::{is_void, until_answered};
+
+/// Where the result of a job goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Destination {
+    Nowhere,
+    /// Under the key of the job's result, for so long. A map that waits for it gets it too.
+    Cache {
+        keep_ms: u64,
+    },
+    /// To the step that has called the job.
+    Caller,
+    /// Only to the map that has sent the job.
+    Map,
+}
 
 pub(super) struct Report<'a> {
     pub(super) service: &'a Service,
@@ -22,9 +37,7 @@ pub(super) struct Report<'a> {
     pub(super) task: &'a str,
     pub(super) attempt: u32,
     pub(super) retries: Retries,
-    pub(super) keep_ms: u64,
-    /// A step of another job waits for its result.
-    pub(super) is_called: bool,
+    pub(super) destination: Destination,
     pub(super) admission: &'a Admission,
 }
 
@@ -51,6 +64,7 @@ impl Report<'_> {
         };
         match reported {
             Ok(()) => {}
+            // An earlier try of the report may have worked.
             Err(error) if is_void(&error) => tracing::debug!(queue, job = receipt.id, %error, "a report is void"),
             Err(error) => tracing::warn!(queue, job = receipt.id, %error, "the cluster refuses the report of a job"),
         }
@@ -58,12 +72,17 @@ impl Report<'_> {
 
     async fn store_result(&self, result: Bytes) -> Result<(), Error> {
         let QueueReceipt { queue, receipt } = self.delivery;
-        let stored = if self.is_called {
-            let json = String::from_utf8_lossy(&result).into_owned();
-            until_answered(|| operations::finish_call(self.client, self.client.ring(), self.delivery, json.clone()))
-                .await
-        } else {
-            until_answered(|| self.client.ack_result(queue, *receipt, result.clone(), self.keep_ms)).await
+        let Self { client, delivery, .. } = *self;
+        let json = || String::from_utf8_lossy(&result).into_owned();
+        let stored = match self.destination {
+            Destination::Nowhere => unreachable!("a handler encodes only a result that is wanted"),
+            Destination::Cache { keep_ms } => {
+                until_answered(|| client.ack_result(queue, *receipt, result.clone(), keep_ms)).await
+            }
+            Destination::Caller => {
+                until_answered(|| operations::finish_call(client, client.ring(), delivery, json())).await
+            }
+            Destination::Map => until_answered(|| items::finish_alone(client, delivery, json())).await,
         };
         if stored.as_ref().is_err_and(|error| error.code == ErrorCode::Forbidden) {
             // Otherwise jobs would keep dying until the next regular check.
@@ -117,9 +136,4 @@ impl Report<'_> {
         let report = || operations::fail(client, client.ring(), nack.clone(), retries, &traceback);
         until_answered(report).await.map(drop)
     }
-}
-
-/// Whether an earlier try of the report has worked, or the job is no longer this worker's.
-fn is_void(error: &Error) -> bool {
-    matches!(error.code, ErrorCode::NotInFlight | ErrorCode::StaleReceipt)
 }

@@ -20,7 +20,9 @@ use super::permissions::Permissions;
 use super::presence::Presence;
 use super::{Worker, level};
 use crate::error::Error;
+use crate::host::{Host, Load};
 use crate::retry::until_answered;
+use crate::steps::StepCache;
 
 const GRACE_DEFAULT: Duration = Duration::from_secs(20);
 /// Bounds the whole drain unless a grace period is set. Many platforms send SIGKILL 30 s after SIGTERM.
@@ -42,6 +44,7 @@ pub(super) struct Service {
     pub(super) client: Client,
     pub(super) client_of_handlers: Client,
     pub(super) runtime_of_handlers: Handle,
+    pub(super) host: Arc<Host>,
     /// Cancelled when the worker takes no more jobs.
     pub(super) stopping: CancellationToken,
     pub(super) grace_over: CancellationToken,
@@ -115,7 +118,16 @@ pub(super) async fn serve(
         queues.entry(handler.task.queue.to_string()).or_default().insert(handler.task.name, handler);
     }
     let concurrency_of = |queue: &String| worker.queue_concurrency.get(queue).copied().unwrap_or(worker.concurrency);
+    let load_of = |queue| Arc::new(Load { concurrency: concurrency_of(queue), ..Load::default() });
+    let host = Arc::new(Host {
+        client: client.clone(),
+        runtime: Handle::current(),
+        stopping: stopping.clone(),
+        loads: queues.keys().map(|queue| (queue.clone(), load_of(queue))).collect(),
+        step_cache: StepCache::default(),
+    });
     let service = Arc::new(Service {
+        host,
         permissions: Permissions::new(client.ring(), &queues),
         elections: Elections::new(client.clone()),
         client,
@@ -130,8 +142,7 @@ pub(super) async fn serve(
         error: Mutex::new(None),
     });
     for (queue, handlers) in queues {
-        let concurrency = concurrency_of(&queue);
-        Intake::start(service.clone(), queue, handlers, concurrency);
+        Intake::start(service.clone(), queue, handlers);
     }
     let working = async {
         service.check_permissions_until_stopped().await;

@@ -5,7 +5,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::sleep;
+
+use crate::timer::RunTimer;
 
 /// The first call of [`Start::begin`] or [`Start::prevent`] decides, so a job that was given back never runs here.
 #[derive(Default)]
@@ -27,11 +28,11 @@ impl Start {
         !*self.is_allowed.get_or_init(|| false)
     }
 
-    /// Completes when this time has passed since the handler's first poll.
-    pub(super) async fn elapsed(&self, limit: Option<Duration>) -> Duration {
+    /// Completes when a run has taken this long. The first one counts from the handler's first poll.
+    pub(super) async fn elapsed(&self, timer: &RunTimer, limit: Option<Duration>) -> Duration {
         let Some(limit) = limit else { return pending().await };
         self.begun.notified().await;
-        sleep(limit).await;
+        timer.elapsed(limit).await;
         limit
     }
 }
@@ -48,8 +49,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_timeout_counts_from_the_start_of_the_handler() {
         const LIMIT: Duration = Duration::from_secs(60);
-        let start = Start::default();
-        let mut elapsed = pin!(start.elapsed(Some(LIMIT)));
+        let (start, timer) = (Start::default(), RunTimer::default());
+        let mut elapsed = pin!(start.elapsed(&timer, Some(LIMIT)));
         assert!(timeout(LIMIT * 10, &mut elapsed).await.is_err(), "the wait for a thread has counted");
 
         assert!(start.begin());

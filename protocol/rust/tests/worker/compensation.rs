@@ -4,13 +4,14 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use trine_testkit::wait::{self, PATIENCE};
-use trine_worker::protocol::limits::{LIST_MAX, STEPS_BYTES_MAX, STEPS_MAX};
+use trine_worker::protocol::limits::{LIST_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use trine_worker::protocol::operations::ask;
 use trine_worker::protocol::queue::Redrive;
 use trine_worker::{BackOff, Branch, Failure, Job, JobState, Sent, Task};
 
-use crate::{HOUR, Node, Running};
+use crate::{HOUR, Node, Running, soon};
 
 const ORDER: Task<(), String> = Task::new("order").max_attempts(3).back_off(BackOff::None).keep(HOUR);
 const SHIP: Task<(), String> = Task::new("ship").queue("shipping");
@@ -225,7 +226,7 @@ async fn a_function_that_the_handler_drops_has_failed() {
 #[tokio::test]
 async fn a_result_that_is_too_large_is_neither_compensated_nor_repeated() {
     let shop = Shop::open(ORDER, |log, job| async move {
-        let shipped = job.step("ship", async |_| Ok(log.succeed("ship").await?.repeat(STEPS_BYTES_MAX))).await;
+        let shipped = job.step("ship", async |_| Ok(log.succeed("ship").await?.repeat(VALUE_BYTES_MAX / 4))).await;
         log.refund_if_failed(&job, shipped).await
     });
     let shop = shop.await;
@@ -235,16 +236,25 @@ async fn a_result_that_is_too_large_is_neither_compensated_nor_repeated() {
 
 #[tokio::test]
 async fn one_step_too_many_does_not_run() {
+    const ROUND_STEPS: usize = 250;
+    static ROUNDS_DONE: Semaphore = Semaphore::const_new(0);
     let shop = Shop::open(ORDER, |log, job| async move {
         let names = Vec::from_iter((0..STEPS_MAX).map(|number| number.to_string()));
-        let mut steps = Vec::new();
-        for name in &names {
-            steps.push(job.step(name, async |_| Ok(())));
+        for round in names.chunks(ROUND_STEPS) {
+            let mut steps = Vec::new();
+            for name in round {
+                steps.push(job.step(name, async |_| Ok(())));
+            }
+            futures_util::future::try_join_all(steps).await?;
+            ROUNDS_DONE.add_permits(1);
         }
-        futures_util::future::try_join_all(steps).await?;
         job.step("last", |_| log.succeed("last")).await
     });
     let shop = shop.await;
+    // On a busy machine, all rounds together take longer than one wait may.
+    for _ in 0..STEPS_MAX.div_ceil(ROUND_STEPS) {
+        soon(ROUNDS_DONE.acquire()).await.unwrap().forget();
+    }
     assert!(shop.death().await.contains("step 'last' is beyond"));
     assert_eq!(shop.log.text(), "");
 }

@@ -13,9 +13,9 @@ use crate::{HOUR, Node, Running};
 const ONCE: Task<String, String> = Task::new("once").max_attempts(1).keep(HOUR);
 
 async fn traceback(node: &Node, sent: &Sent) -> String {
-    let key = operations::traceback_key(node.client.ring(), &sent.job.queue, sent.job.id);
-    let stored = wait::until("a traceback", PATIENCE, async || node.client.get(&key).await.unwrap().value).await;
-    String::from_utf8(stored.into()).unwrap()
+    let job = node.client.job(&sent.job.queue, sent.job.id).await.unwrap();
+    wait::until("a traceback", PATIENCE, async || operations::traceback(&node.client, node.client.ring(), &job).await)
+        .await
 }
 
 #[tokio::test]

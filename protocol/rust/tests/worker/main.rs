@@ -3,9 +3,12 @@
 mod blocking;
 mod compensation;
 mod endings;
+mod events;
 mod history;
 mod json;
 mod locks;
+mod long_jobs;
+mod maps;
 mod outbox;
 mod page;
 mod permissions;

@@ -51,7 +51,7 @@ async fn a_row_that_could_never_be_sent_does_not_reach_the_database() {
         assert_eq!(MAIL.send_many_tx([&ann], &wrong, broken).await.unwrap_err().code(), Some(InvalidArgument));
     }
     assert_eq!(MAIL.send_tx(&"a".repeat(1 << 20), &plain(), broken).await.unwrap_err().code(), Some(TooLarge));
-    assert_eq!(MAIL.signal_tx("a", "paid", &"a".repeat(1 << 16), broken).await.unwrap_err().code(), Some(TooLarge));
+    assert_eq!(MAIL.signal_tx("a", "paid", &"a".repeat(1 << 20), broken).await.unwrap_err().code(), Some(TooLarge));
     assert_eq!(MAIL.signal_tx("", "paid", &(), broken).await.unwrap_err().code(), Some(InvalidArgument));
     assert!(matches!(MAIL.send_tx(&ann, &plain(), broken).await, Err(Error::Outbox(cause)) if cause.is::<io::Error>()));
 }

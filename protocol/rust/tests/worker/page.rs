@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use trine_worker::{Branch, Client, Error, Failure, Job, ScheduleOptions, SendOptions, Task, Worker};
+use trine_worker::{
+    Branch, Client, Error, EventKind, Failure, Job, JobRef, MapOptions, ScheduleOptions, SendOptions, Task, Worker,
+};
 
 use crate::{HOUR, Node, Running, soon};
 
@@ -152,6 +154,71 @@ const RECEIPT: Task<i64> = Task::new("shop:receipt").queue("mail");
 
 async fn mail_receipt(tx: &Transaction<'_>, order: i64) -> Result<(), Error> {
     RECEIPT.send_tx(&order, &SendOptions::new(), async |sql, rows| tx.execute(sql, &[&rows]).await).await
+}
+
+fn ask_model(question: &str) -> impl Iterator<Item = &str> {
+    question.split_inclusive(' ')
+}
+
+const ANSWER: Task<String, String> = Task::new("answer").keep(Duration::from_secs(3_600));
+
+async fn answer(question: String, job: Job) -> Result<String, Failure> {
+    job.step("reply", async |_| {
+        let mut reply = String::new();
+        for word in ask_model(&question) {
+            job.emit(word).await?;
+            reply += word;
+        }
+        Ok(reply)
+    })
+    .await
+}
+
+async fn follow(client: &Client, job: &JobRef) -> Result<Vec<(String, String)>, Error> {
+    let mut words = Vec::new();
+    let mut events = ANSWER.events::<String>(client, job, 0);
+    while let Some(event) = events.next().await? {
+        match event.kind {
+            EventKind::Value(word) => words.push((event.step, word)),
+            EventKind::Restart => words.retain(|(step, _)| *step != event.step),
+            EventKind::Missed { count } => eprintln!("{count} events are no longer kept"),
+            EventKind::End { summary, .. } => println!("{summary}"),
+        }
+    }
+    Ok(words)
+}
+
+const COUNT_WORDS: Task<String, usize> = Task::new("count_words").queue("pages");
+
+async fn count_book(pages: Vec<String>, mut job: Job) -> Result<usize, Failure> {
+    let counts = job.map_with("count", &COUNT_WORDS, &pages, &MapOptions::new().at_once(20)).await?;
+    let mut total = 0;
+    for (page, count) in counts.into_iter().enumerate() {
+        match count {
+            Ok(words) => total += words,
+            Err(error) => eprintln!("page {page} is left out: {error}"),
+        }
+    }
+    Ok(total)
+}
+
+#[tokio::test]
+async fn the_words_of_a_book_are_counted_by_page() {
+    const BOOK: Task<Vec<String>, usize> = Task::new("book").keep(HOUR);
+    let node = Node::start().await;
+    let worker = node.worker().handle(&COUNT_WORDS, async |page, _| Ok(page.split(' ').count()));
+    let _running = Running::start(worker.handle(&BOOK, count_book));
+    let sent = BOOK.send(&node.client, &vec!["one two".into(), "three".into()]).await.unwrap();
+    assert_eq!(node.result(&BOOK, &sent).await, 3);
+}
+
+#[tokio::test]
+async fn a_reader_gets_each_word_of_an_answer() {
+    let node = Node::start().await;
+    let _running = Running::start(node.worker().handle(&ANSWER, answer));
+    let sent = ANSWER.send(&node.client, &"why not".into()).await.unwrap();
+    let words = soon(follow(&node.client, &sent.job)).await.unwrap();
+    assert_eq!(words, [("reply".into(), "why ".into()), ("reply".into(), "not".into())]);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use trine_protocol::ErrorCode;
 use trine_protocol::queue::Policy;
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait::{self, PATIENCE};
-use trine_worker::{Client, ClientConfig, Failure, Job, JobRef, JobState, SendOptions, Task, Worker};
+use trine_worker::{Client, ClientConfig, EventKind, Failure, Job, JobRef, JobState, SendOptions, Task, Worker};
 
 use crate::{HOUR, Node, Running, soon};
 
@@ -48,7 +48,7 @@ impl Guarded {
             ..ClientConfig::new([address.as_str()])
         };
         let client = Client::connect(config("admin")).await.unwrap();
-        wait::until("the feature level", PATIENCE, async || client.status().await.ok().filter(|it| it.level >= 6))
+        wait::until("the feature level", PATIENCE, async || client.status().await.ok().filter(|it| it.level >= 7))
             .await;
         let shop = Client::connect(config("shop")).await.unwrap();
         Self { node: Node { client, address, _process: process, _sandbox: sandbox }, shop, file }
@@ -98,6 +98,18 @@ async fn jobs_wait_for_a_missing_permission_while_the_others_run() {
 }
 
 #[tokio::test]
+async fn progress_and_events_need_only_the_permission_to_take() {
+    let guarded = Guarded::start("may = ['queue:take pay']").await;
+    let sent = PLAIN.send(&guarded.node.client, &()).await.unwrap();
+    let _running = Running::start(Worker::new(&guarded.shop).handle(&PLAIN, async |(), job| {
+        job.save_progress(&7).await?;
+        Ok(job.emit(&job.progress::<u32>().await?).await?)
+    }));
+    let first = soon(PLAIN.events(&guarded.shop, &sent, 0).next()).await.unwrap().unwrap();
+    assert_eq!(first.kind, EventKind::Value(7));
+}
+
+#[tokio::test]
 async fn a_partition_needs_the_permission_for_its_own_results() {
     let guarded = Guarded::start("may = ['queue:take pay', 'cache:write {pay}:job:*']").await;
     let client = &guarded.node.client;
@@ -118,4 +130,32 @@ async fn a_worker_that_can_run_no_task_ends_with_the_missing_lines() {
     assert_eq!(error.code(), Some(ErrorCode::Forbidden));
     let advice = r#"add to 'may' of [identity.shop]: "cache:write {pay}:job:*", "queue:take mail""#;
     assert!(error.to_string().contains(advice), "{error}");
+}
+
+#[tokio::test]
+async fn the_first_event_at_a_full_quota_fails_the_attempt_and_the_job_is_retried() {
+    const FILLER: Task<()> = Task::new("filler");
+    const TALKER: Task<bool> = Task::new("talker").max_attempts(2).keep(HOUR);
+    let guarded = Guarded::start("may = ['queue:* *', 'cache:* *']\nshares = { job_data_bytes = 2000 }").await;
+    let node = &guarded.node;
+    let worker = Worker::new(&guarded.shop).handle(&FILLER, async |(), mut job| {
+        job.emit(&"x".repeat(3000)).await?;
+        Ok(job.sleep("night", HOUR).await?)
+    });
+    let _running = Running::start(worker.handle(&TALKER, async |has_step, job| {
+        if !job.is_last_attempt() {
+            job.emit(&1).await?;
+            if has_step {
+                job.step("ask", async |_| Ok(())).await?;
+            }
+            return Ok(());
+        }
+        Err(Failure::reject("the second attempt"))
+    }));
+    let filler = FILLER.send(&node.client, &()).await.unwrap();
+    soon(FILLER.events::<String>(&node.client, &filler, 0).next()).await.unwrap().unwrap();
+    for has_step in [false, true] {
+        let reason = node.death(&TALKER, &TALKER.send(&node.client, &has_step).await.unwrap()).await;
+        assert!(reason.contains("the second attempt"), "{reason}");
+    }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use trine_worker::{BackOff, Error, Failure, Job, Task};
+use trine_worker::{BackOff, Branch, Error, Failure, Job, Task};
 
 use crate::{HOUR, Node, Running};
 
@@ -78,4 +78,16 @@ async fn a_wrong_name_is_refused_before_its_function_runs() {
         Ok(refused.unwrap_err().to_string())
     });
     assert!(result.await.unwrap_err().to_string().contains("the name of a step"));
+}
+
+#[tokio::test]
+async fn a_branch_may_only_repeat_a_question_about_a_patch() {
+    let result = run(|(), mut job| async move {
+        let ask = || vec![Branch::new("only", async |job| Ok(job.patched("tax").await?))];
+        let refusal = job.all(ask()).await.unwrap_err();
+        assert!(job.patched("tax").await?);
+        assert!(job.all(ask()).await?[0].1);
+        Ok(refusal.to_string())
+    });
+    assert!(result.await.unwrap().contains("before the branches begin"));
 }
