@@ -52,6 +52,11 @@ const COMMANDS = {
     return { id, partition, duplicate: sent.duplicate };
   },
   result: ({ queue, job }) => sender(queue, "echo").result(idOf(job), { timeout: DEADLINE_MS }),
+  async events({ queue, job, after }) {
+    const items = [];
+    for await (const item of sender(queue, "echo").events(idOf(job), { after })) items.push(item);
+    return items;
+  },
   cancel: ({ queue, job }) => sender(queue, "echo").cancel(idOf(job)),
   signal: ({ queue, job, name, value }) => sender(queue, "echo").signal(idOf(job), name, value),
   // The command answers with the token at once, while the function under the lock stays pending until `unlock` or the loss.
@@ -142,19 +147,28 @@ const ACTS = {
   snooze(_, { ms }) {
     throw new Snooze(ms);
   },
-  step(job, { name, acts = [], attempts }, tell) {
+  async step(job, { name, acts = [], attempts, length }, tell) {
     const run = async (key) => {
       tell("step", { name, key });
       await perform(job, acts, tell);
-      return process.env.DRIVER_NAME;
+      return length === undefined ? process.env.DRIVER_NAME : "x".repeat(length);
     };
-    return job.step(name, run, { attempts });
+    const value = await job.step(name, run, { attempts });
+    return length === undefined ? value : value.length;
   },
+  emit: (job, { value, length }) => job.emit(length === undefined ? value : "x".repeat(length)),
+  patched: (job, { name }) => job.patched(name),
   charge: (job, { name }) => job.step(name, () => ({ id: 2n ** 63n - 1n, rate: 0.9856906946328695, cards: [] })),
   sleep: (job, { name, ms }) => job.sleep(name, ms),
   wait: (job, { name, timeout_ms }) =>
     job.wait(name, { timeout: timeout_ms }).catch((error) => (error instanceof TimeoutError ? "timed out" : Promise.reject(error))),
-  call: (job, { name, queue, task, arg }) => job.call(name, sender(queue, task), arg),
+  call: (job, { name, queue, task, arg, detached }) => job.call(name, sender(queue, task), arg, { detached }),
+  async map(job, { name, queue, task, args, at_once, detached }) {
+    const outcomes = await job.map(name, sender(queue, task), args, { atOnce: at_once, detached });
+    return outcomes.map(({ status, value, reason }) => (status === "fulfilled" ? { value } : { error: reason.message }));
+  },
+  bookmark: (job) => job.bookmark(),
+  save: (job, { value }) => job.updateProgress(value),
   is_last: (job, _act, tell) => {
     const last = job.isLastAttempt;
     tell("asked", { last });

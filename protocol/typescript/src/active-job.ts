@@ -59,7 +59,7 @@ export class JobTimeout {
 
   constructor(
     job: Scope,
-    ms: number,
+    private readonly ms: number,
     readonly expire: () => void,
   ) {
     activeSince = now();
@@ -69,6 +69,15 @@ export class JobTimeout {
     switchTo(job);
     timeouts.add(this);
     heartbeat ??= setTimeout(beat, BLOCK_MS / 2).unref();
+  }
+
+  /** Gives the job its whole time again, and `extraMs` on top. */
+  restart(extraMs = 0): void {
+    if (!timeouts.has(this)) return;
+    this.at = now() + this.ms + extraMs;
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.#onTimer(), this.ms);
+    if (active?.timeout === this) activeJob[ACTIVE_JOB.timeoutAt] = this.at;
   }
 
   stop(): void {

@@ -1,8 +1,8 @@
 // One delivery in a worker: finds its task, runs the handler within its time, and decides the report.
 //
 // `run` leads through `#prepare`, `#admit` (see `suspects.ts`), `#start` and `#execute`. Every path ends in `#end`, which hands the report
-// to the background thread. A timeout, a lost lease or a drain calls `interrupt`, which aborts the handler's signal. If the handler does
-// not return, or a step has to wait, `#abandon` ends the attempt without it.
+// to the background thread once the job's events are stored. A timeout, a lost lease or a drain calls `interrupt`, which aborts the
+// handler's signal. If the handler does not return, or a step has to wait, `#abandon` ends the attempt without it.
 //
 // The *report* tells the cluster how the attempt has ended. *Admission* keeps a *suspect*, a job that may have crashed a worker, apart from
 // jobs in their last attempt. A job that it *holds back* is declined, which uses no attempt. The slot of that job may then *rest*: it stays
@@ -11,10 +11,12 @@
 import { JobTimeout, noteActiveJob } from "./active-job.js";
 import type { BackgroundThread } from "./background.js";
 import { type Context, type Scope, scope } from "./context.js";
+import { Emitter } from "./emitter.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
 import { OUTAGE_SNOOZE_MS, showsOutage, unservedCalls } from "./job-outage.js";
 import { decode, encode } from "./json.js";
+import type { StepCache } from "./known-steps.js";
 import { Lease } from "./lease.js";
 import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
@@ -31,6 +33,8 @@ import type { Delivery } from "./wire.js";
 const ATTEMPTS_DEFAULT = 10;
 /** Marks a job that a step has called. */
 const CALLER_HEADER = "trine-caller";
+/** Marks a job of a map, which has the other header too. */
+const ITEM_HEADER = "trine-item";
 /** The time for a handler to end after its signal. Nothing can stop it later, but the cluster refuses its guarded writes. */
 export const NOTICE_MS = 5_000;
 /** After that time too, the background thread takes the event loop for blocked. */
@@ -47,6 +51,18 @@ export interface Verdict {
 }
 
 const GIVEN_BACK: Verdict = { report: GIVE_BACK };
+
+/** What an attempt needs of its worker. */
+export interface AttemptHost {
+  tasks: ReadonlyMap<string, Task<unknown, unknown>>;
+  stepCache: StepCache;
+  emitError(error: Error): void;
+  exitIfBlocked(): number;
+  /** Whether a call to this queue may wait for its result. */
+  mayWaitFor(queue: string): boolean;
+  /** An attempt in this queue has handed over its report. */
+  onEnd(queue: string): void;
+}
 
 /** The body of a task in every language. */
 interface Envelope {
@@ -71,7 +87,7 @@ export function attemptsOfTask(task: Task<unknown, unknown> | undefined): number
 export class Attempt {
   readonly job: Job;
   readonly lease: Lease;
-  /** Is set once, when the attempt ends. */
+  /** Is set when the attempt ends. Until the report, events that cannot be stored may still change it. */
   verdict?: Verdict;
   readonly #delivery: Delivery;
   readonly #cell: number;
@@ -80,6 +96,7 @@ export class Attempt {
   #abandonTimer?: NodeJS.Timeout;
   #task?: Task<unknown, unknown>;
   #steps?: Steps;
+  #emitter?: Emitter;
   /** Is set if the job cannot start at once, and ends its wait. */
   #admission?: AbortController;
   /** Is set by an interruption, and replaces the handler's own verdict. */
@@ -91,9 +108,7 @@ export class Attempt {
   constructor(
     private readonly context: Context,
     private readonly thread: BackgroundThread,
-    private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
-    private readonly emitError: (error: Error) => void,
-    private readonly exitIfBlocked: () => number,
+    private readonly host: AttemptHost,
     private readonly startCells: StartCells,
     { id, cell, queue, delivery, until }: EventOf<"job">,
   ) {
@@ -101,7 +116,8 @@ export class Attempt {
     this.#cell = cell;
     this.#scope = { id, threadId: thread.id, headers: delivery.headers, abandoned: { listeners: new Set() }, locks: [] };
     this.lease = new Lease(thread, `job ${delivery.id} of '${queue}'`, until);
-    this.job = new Job(context, queue, delivery, this.lease, () => this.#makeSteps());
+    const makeSteps = () => this.#makeSteps();
+    this.job = new Job(context, queue, delivery, this.lease, makeSteps, () => this.#useEmitter());
   }
 
   /** The usual path makes no promise of its own. Each one runs the async hooks, which cost more than the rest of a short job. */
@@ -112,8 +128,7 @@ export class Attempt {
       return;
     }
     const { queue, receipt } = this.job;
-    // The result of a called job goes to its caller's steps, and not to the cache.
-    const usesCache = this.#keepMs > 0 && !(CALLER_HEADER in this.#delivery.headers);
+    const usesCache = this.#resultRoute === "ack";
     const need = usesCache ? permissionToStore(queue, receipt) : permissionToTake(queue);
     const goOn = () => {
       if (!usesCache || !permissions.isMissing(need)) return this.#admit();
@@ -137,6 +152,15 @@ export class Attempt {
   /** Both the task and the sender can ask to keep the result. */
   get #keepMs(): number {
     return Math.max(this.#task?.options.keep ?? 0, this.#delivery.keep_ms ?? 0);
+  }
+
+  /** The request that takes the job's result, if anybody wants that. Only `ack` writes it to the cache. */
+  get #resultRoute(): "ack" | "finish-call" | "finish-items" | undefined {
+    const { headers } = this.#delivery;
+    // The delivery of an item always asks for a result, so only its task decides. A result in the cache reaches the map too.
+    if (ITEM_HEADER in headers) return this.#task?.options.keep ? "ack" : "finish-items";
+    if (this.#keepMs === 0) return undefined;
+    return CALLER_HEADER in headers ? "finish-call" : "ack";
   }
 
   async #startWhenAdmitted(): Promise<void> {
@@ -204,7 +228,7 @@ export class Attempt {
     } catch (error) {
       return this.#rejection(`no task: ${error}`);
     }
-    const task = this.tasks.get(envelope.task);
+    const task = this.host.tasks.get(envelope.task);
     this.#task = task;
     this.job.name = envelope.task;
 
@@ -325,15 +349,16 @@ export class Attempt {
     this.lease.timeout = this.#timeout;
     // For one that does neither. The background thread waits longer than this one would take to abandon the handler.
     this.thread.trackActiveJob();
-    const limits = { timeoutMs, overdueMs: NOTICE_MS + BLOCKED_MS, exitAfterMs: this.exitIfBlocked() };
+    const limits = { timeoutMs, overdueMs: NOTICE_MS + BLOCKED_MS, exitAfterMs: this.host.exitIfBlocked() };
     this.thread.sendNow({ type: "watchTimeout", id: this.#scope.id, report: verdict.report, ...limits });
   }
 
   #makeSteps(): Steps {
     const { id, queue, receipt, maxAttempts, beganAsLastAttempt: isLastAttempt } = this.job;
-    const history = new StepHistory(this.context.nodes, { queue, receipt }, this.lease);
+    const history = new StepHistory(this.context.nodes, { queue, receipt }, this.lease, this.host.stepCache.take(this.#cacheKey));
     const limits = { attempts: maxAttempts - (this.#delivery.excused ?? 0), isLastAttempt, defaults: retries(this.#task?.options ?? {}) };
-    this.#steps = new Steps(new StepRunner(history, this.lease, limits), this.lease, this.#scope, {
+    const runner = new StepRunner(history, this.lease, limits, () => this.#emitter);
+    this.#steps = new Steps(runner, this.lease, this.#scope, {
       suspend: (delayMs) => {
         const report: Report = { route: "snooze", delay_ms: delayMs };
         this.#abandon({ report }, new Snooze(delayMs));
@@ -343,18 +368,49 @@ export class Attempt {
         this.#abandon(isInterrupted ? (this.#interruptVerdict ?? GIVEN_BACK) : this.#failure(error, reject), error as Error);
       },
       retry: (error, delayMs) => this.#abandon({ error, report: { route: "nack", ...describe(error), delay_ms: delayMs } }, error as Error),
-      emitError: (error) => this.emitError(new TypeError(`job ${id} of '${queue}': ${error.message}`)),
+      emitError: (error) => this.host.emitError(new TypeError(`job ${id} of '${queue}': ${error.message}`)),
+      mayWaitFor: this.host.mayWaitFor,
     });
     return this.#steps;
   }
 
+  get #cacheKey(): string {
+    return `${this.job.id} ${this.job.queue}`;
+  }
+
+  /** Leaves the steps to the job's next run in this worker, unless the report ends the job. */
+  #keepSteps({ history, isLastAttempt }: StepRunner, report: Report): void {
+    // The retry of a step has a delay of its own, and uses none of the job's attempts.
+    const isRetried = report.route === "nack" && !report.reject && (report.delay_ms !== undefined || !isLastAttempt);
+    const comesBack = (report.route === "snooze" || isRetried) && !this.lease.isLost;
+    if (comesBack && history.known) this.host.stepCache.keep(this.#cacheKey, history.known);
+  }
+
+  /** Most jobs emit nothing, so the first event makes this object. */
+  #useEmitter(): Emitter {
+    const { lease, job } = this;
+    this.#emitter ??= new Emitter(this.context.nodes, { queue: job.queue, receipt: job.receipt }, this.#task?.options.keep, {
+      // An interrupted job may still emit, because a step that runs may still be stored.
+      checkOpen: () => {
+        if (this.verdict) throw new LostError(`the attempt of job ${job.id} of '${job.queue}' has ended`);
+        if (lease.isStopped() && lease.isLost) throw lease.reason;
+      },
+      checkPatience: () => {
+        if (this.#interruptVerdict || lease.isLost) throw lease.reason;
+        if (this.#isReported) throw new LostError("the worker has stopped");
+      },
+    });
+    return this.#emitter;
+  }
+
   #success(result: unknown): Verdict {
-    const keepMs = this.#keepMs;
-    if (!keepMs) return { result, report: ACK };
+    const route = this.#resultRoute;
+    // A map takes a plain acknowledgement for a result of null.
+    const isEmptyItem = route === "finish-items" && (result === undefined || result === null);
+    if (!route || isEmptyItem) return { result, report: ACK };
     try {
       const value = encode(result);
-      const isCalled = CALLER_HEADER in this.#delivery.headers;
-      return { result, report: isCalled ? { route: "finish-call", result: value } : { route: "ack", result: { value, keep_ms: keepMs } } };
+      return { result, report: route === "ack" ? { route, result: { value, keep_ms: this.#keepMs } } : { route, result: value } };
     } catch (error) {
       const report = { ...unstoredResult(error), traceback: describe(error).traceback };
       return { error: new UnrecoverableError(report.reason), report };
@@ -409,6 +465,28 @@ export class Attempt {
     this.#timeout?.stop();
     this.context.nodes.clock.clearTimeout(this.#abandonTimer);
     this.lease.end();
+    if (this.#emitter) void this.#reportAfterEvents(this.#emitter, verdict);
+    else this.#report(verdict);
+  }
+
+  /** A job whose stream lacks an event must not go on as if it were complete. */
+  async #reportAfterEvents(emitter: Emitter, ownVerdict: Verdict): Promise<void> {
+    let verdict = ownVerdict;
+    try {
+      // An interrupted replay may hold only some of the events that an earlier run has sent.
+      if (ownVerdict !== this.#interruptVerdict) emitter.sendHeld();
+      await emitter.flush();
+    } catch (error) {
+      const hasFailedAnyway = ownVerdict.report.route === "nack";
+      if (!hasFailedAnyway) verdict = this.#interruptVerdict ?? (error instanceof LostError ? GIVEN_BACK : this.#failure(error));
+    }
+    this.verdict = verdict;
+    this.#report(verdict);
+  }
+
+  #report(verdict: Verdict): void {
+    if (this.#steps) this.#keepSteps(this.#steps.runner, verdict.report);
+    this.host.onEnd(this.job.queue);
     beginReport(this.job);
     if (this.#isReported) endReport(this.job);
     const keepsSlot = verdict.heldBack?.restsDuring !== undefined;

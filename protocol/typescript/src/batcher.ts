@@ -104,19 +104,24 @@ export class Batcher<I extends Item, Entry, Result> {
     for (const [queue, members] of waiting) {
       this.batchable.separate?.(members.map(({ item }) => item));
       for (const batch of batchesOf(this.nodes, members, ({ item }) => item)) {
-        const ended = batch.length === 1 ? this.#sendAlone(batch) : new Batch(this.nodes, this.batchable, batch).send(queue);
+        const first = batch[0] as Member<I, Result>;
+        const ended = batch.length === 1 ? sendAlone(this.batchable, first) : new Batch(this.nodes, this.batchable, batch).send(queue);
         this.#requestsInFlight++;
         ended.then(this.#onEnd, this.#onEnd);
       }
     }
   }
+}
 
-  #sendAlone([member]: Member<I, Result>[]): Promise<Result> {
-    const { item, resolve } = member as Member<I, Result>;
-    const result = this.batchable.sendAlone(item);
-    resolve(result);
-    return result;
-  }
+/** Gives a member the outcome of a call of its own. */
+function sendAlone<I extends Item, Entry, Result>(
+  batchable: Batchable<I, Entry, Result>,
+  { item, resolve }: Member<I, Result>,
+  progress?: Progress,
+): Promise<Result> {
+  const result = batchable.sendAlone(item, progress);
+  resolve(result);
+  return result;
 }
 
 /** Whether no node has said anything about a request, so that its members would fare no better alone. */
@@ -198,7 +203,7 @@ class Batch<I extends Item, Entry, Result> {
     for (const [index, member] of members.entries()) {
       const entry = results[index] as (typeof results)[number];
       if (!entry.error) member.resolve(this.batchable.resultOf(entry, member.item));
-      else if (this.#staying.has(member)) alone.push(this.#goOnAlone(member, { ...progress, error: errorOf(entry.error) }));
+      else if (this.#staying.has(member)) alone.push(sendAlone(this.batchable, member, { ...progress, error: errorOf(entry.error) }));
     }
     return alone;
   }
@@ -208,14 +213,8 @@ class Batch<I extends Item, Entry, Result> {
     // The deadline is left to each member's own call, which also knows whether its outcome is certain.
     const mayRepeat = !(this.batchable.once && progress.mayBeDone);
     const concernsAll = isUnanswered(error) || (error instanceof TrineError && needsLevel(error));
-    if (mayRepeat && !concernsAll) return Array.from(this.#staying, (member) => this.#goOnAlone(member, progress));
+    if (mayRepeat && !concernsAll) return Array.from(this.#staying, (member) => sendAlone(this.batchable, member, progress));
     for (const { reject } of this.#staying) reject(error);
     return [];
-  }
-
-  #goOnAlone({ item, resolve }: Member<I, Result>, progress: Progress): Promise<Result> {
-    const result = this.batchable.sendAlone(item, progress);
-    resolve(result);
-    return result;
   }
 }

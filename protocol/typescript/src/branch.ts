@@ -4,6 +4,7 @@
 // why it has stopped. It makes no decisions: `steps.ts` reads these records to tell whether the job goes on, waits or fails.
 
 import { Snooze } from "./errors.js";
+import { stepId } from "./known-steps.js";
 import type { Abandonment } from "./step-history.js";
 import type { StepName } from "./wire.js";
 
@@ -28,9 +29,12 @@ export function shortestWaitMs(halts: Halt[]): number {
 
 export class Branch {
   readonly halts: Halt[] = [];
-  /** The steps whose failures were thrown into this flow, by their ids. */
+  /** The steps whose failures were thrown into this flow, by their ids. The runner removes those that need nothing more. */
   readonly failures: Map<string, StepName>;
-  /** The waits that this flow has left behind, because `job.all` has thrown. */
+  /** How many failures were thrown into this flow, and the last of them. */
+  failureCount: number;
+  lastFailure?: StepName;
+  /** The waits that this flow has left behind, because `job.all` has thrown. The runner removes those of which that is stored. */
   readonly abandonments: Set<Abandonment>;
   /** The ids of its steps, and those of the branches that it has joined. */
   readonly used = new Set<string>();
@@ -40,6 +44,9 @@ export class Branch {
   ageMs?: number;
   /** How its function has ended. That counts only without a halt. */
   end?: { value: unknown } | { error: unknown };
+  readonly #inheritedFailures: number;
+  /** `order` counts the steps as they begin. */
+  #lastPassed?: { name: string; order: number };
 
   constructor(
     readonly parent?: Branch,
@@ -47,6 +54,9 @@ export class Branch {
     readonly onWait?: () => void,
   ) {
     this.failures = new Map(parent?.failures);
+    this.failureCount = parent?.failureCount ?? 0;
+    this.#inheritedFailures = this.failureCount;
+    this.lastFailure = parent?.lastFailure;
     this.abandonments = new Set(parent?.abandonments);
   }
 
@@ -70,6 +80,11 @@ export class Branch {
     return this.halts.find(({ why }) => why === "retry") ?? this.parent?.retry;
   }
 
+  /** The `step` of the events that this flow emits outside a step. */
+  get eventStep(): string {
+    return this.#lastPassed ? `after ${this.#lastPassed.name}` : (this.parent?.eventStep ?? "");
+  }
+
   /** Returns or throws as its function has. */
   result(): unknown {
     if (this.end && "error" in this.end) throw this.end.error;
@@ -77,11 +92,26 @@ export class Branch {
   }
 
   /** The steps that began before this flow's last failure and still run, as the other members of a `Promise.all` do. */
-  runningBesideFailure(failures = this.failures.size): Promise<unknown>[] {
+  runningBesideFailure(failures = this.failureCount): Promise<unknown>[] {
     if (failures === 0) return [];
-    const own = [...this.running].filter(([, failuresAtStart]) => failuresAtStart < failures).map(([step]) => step);
-    const ofParent = this.parent?.runningBesideFailure(failures) ?? [];
-    return [...own, ...ofParent];
+    const steps = this.parent?.runningBesideFailure(failures) ?? [];
+    // The map is in the order in which the steps began.
+    for (const [step, failuresAtStart] of this.running) {
+      if (failuresAtStart >= failures) break;
+      steps.push(step);
+    }
+    return steps;
+  }
+
+  noteFailure(step: StepName): void {
+    this.failures.set(stepId(step), step);
+    this.failureCount++;
+    this.lastFailure = step;
+  }
+
+  /** The steps of a `Promise.all` end in another order in a replay. So the one that began last counts as the last one passed. */
+  notePassed(name: string, order: number): void {
+    if (order > (this.#lastPassed?.order ?? 0)) this.#lastPassed = { name, order };
   }
 
   noteOutcome(ageMs: number): void {
@@ -91,6 +121,10 @@ export class Branch {
   /** Takes over what a child has seen, apart from its halts. */
   join(child: Branch): void {
     for (const [id, step] of child.failures) this.failures.set(id, step);
+    const newFailures = child.failureCount - child.#inheritedFailures;
+    this.failureCount += newFailures;
+    if (newFailures > 0) this.lastFailure = child.lastFailure;
+    this.#lastPassed = child.#lastPassed ?? this.#lastPassed;
     for (const abandonment of child.abandonments) this.abandonments.add(abandonment);
     for (const id of child.used) this.used.add(id);
     if (child.ageMs !== undefined) this.noteOutcome(child.ageMs);

@@ -243,7 +243,7 @@ export class Call<A> {
   /** Starts a try once the call has a slot. A long poll needs none. */
   #enter(): void {
     if (this.#isOver) return;
-    if (this.#waitMs || this.#turn) {
+    if (this.#waitMs || this.options.mayWait || this.#turn) {
       this.#start();
       return;
     }

@@ -39,6 +39,8 @@ export interface CallOptions<A> extends Abortable {
   compose?: () => Body;
   /** The slots that the call takes; by default one. */
   slots?: number;
+  /** The node may hold the answer back although the request has no `wait_ms`. Like a long poll, the call then takes no slot. */
+  mayWait?: boolean;
   /** The call goes on with work that has begun elsewhere, such as in a batch. */
   resumes?: Progress;
   /** As in `BodyOptions`. */

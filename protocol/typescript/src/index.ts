@@ -4,10 +4,12 @@ export type { AddOptions, Cache, Conditions, DeleteOptions, FillOptions, Keeping
 export type { Guards, Span, Tracing } from "./context.js";
 export { type DateText, type Stored, toDate } from "./dates.js";
 export { JobError, LostError, type Outcome, Snooze, SuspendedError, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
+export type { EventsOptions, JobEvent } from "./events.js";
 export type { Abortable } from "./http.js";
 export type { Job } from "./job.js";
 export type { Gap, Listener, TopicMessage } from "./listener.js";
 export type { LockOptions, Tried } from "./lock.js";
+export type { CallOptions, MapOptions, MapOutcome } from "./map.js";
 export type { Near, NearStats } from "./near.js";
 export type { Backoff, JobOptions } from "./options.js";
 export type { SqlConnection } from "./outbox.js";

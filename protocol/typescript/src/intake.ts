@@ -4,7 +4,8 @@
 // An intake has one slot for each job that may run at a time. A slot is free, or reserved by a request for jobs, or held by a job until the
 // main thread ends its attempt. A batch of acknowledgements asks for the next jobs in the same request, so a busy queue needs only one
 // request for each batch. That request stores small results too, so that they share a disk sync with the next jobs. It does not wait for
-// jobs: a poll waits for those of the slots that stay free.
+// jobs: a poll waits for those of the slots that stay free. The results of a map's items join the same batches, but travel in a second
+// request beside that one.
 //
 // A *report* tells the cluster how an attempt has ended. A *start cell* is shared memory that both threads may `claim`: the main one to
 // start the job, and this one to give it back. Only the first succeeds. A *suspect* is a job that may have crashed a worker. While the
@@ -28,13 +29,15 @@ import {
 import { Renewal } from "./renewal.js";
 import { useFreeRestart } from "./restarts.js";
 import { claim, offer } from "./starts.js";
-import type { AckResult, Delivery, JobResult } from "./wire.js";
+import type { AckResult, Data, Delivery, JobResult } from "./wire.js";
 
 const BATCH_MAX = 256;
 /** The highest limit of attempts that a node reads. */
 const ATTEMPTS_MAX = 2 ** 32 - 1;
 /** Keeps the results of a batch below the size of a request, even if each character takes several bytes. */
 const BATCH_RESULT_CHARACTERS_MAX = 512 * 1024;
+/** The same for the results of a map's items, of which a request may have 1 MiB. */
+const BATCH_ITEM_BYTES_MAX = 512 << 10;
 /** A worker that stops waits for its poll. And behind a balancer, only the end of a poll shows that it has gone to a frozen node. */
 const WAIT_MS = 2_000;
 /** The time between two error events of an outage. */
@@ -74,6 +77,8 @@ export interface HeldJob {
   delayMs?: number;
   /** What a batch of acknowledgements has to store for it. */
   result?: JobResult;
+  /** What such a batch has to give to its map. */
+  itemResult?: Data;
 }
 
 /** Sends a request that asks for jobs, and returns them. */
@@ -190,7 +195,7 @@ export class Intake {
       const canWait = this.#batchesInFlight > 0 || this.#lingerTimer !== undefined;
       if (canWait && this.#pendingAcks.length < BATCH_MAX) break;
       const batch = this.#pendingAcks.splice(0, BATCH_MAX);
-      void this.#acknowledge(batch);
+      void this.#sendBatch(batch);
     }
 
     // If acknowledgements are pending, their batch will ask for the free slots.
@@ -289,9 +294,41 @@ export class Intake {
     this.pump();
   }
 
-  /** Acknowledges a batch of jobs, and fills the free slots in the same request. */
-  async #acknowledge(jobs: HeldJob[]): Promise<void> {
+  async #sendBatch(jobs: HeldJob[]): Promise<void> {
     this.#batchesInFlight++;
+    const items = jobs.filter((job) => job.itemResult);
+    if (items.length === 0) await this.#acknowledge(jobs);
+    else await Promise.all([this.#finishItems(items), this.#acknowledge(jobs.filter((job) => !job.itemResult))]);
+    this.#batchesInFlight--;
+    this.pump();
+  }
+
+  /** Acknowledges jobs of maps, and gives their results to those. */
+  async #finishItems(jobs: HeldJob[]): Promise<void> {
+    const items = jobs.map(({ delivery, itemResult }) => ({ receipt: delivery.receipt, result: itemResult as Data }));
+    let results: AckResult[] = [];
+    let batchError: TrineError | undefined;
+    let tries = 0;
+    const options = { deadline: Infinity, onTry: () => void tries++, onOutage: (error: TrineError) => this.#onOutage(error) };
+    try {
+      ({ results } = await this.nodes.call("queue/finish-items", { queue: this.config.queue, items }, options));
+    } catch (error) {
+      batchError = error as TrineError;
+    }
+    for (const [index, job] of jobs.entries()) {
+      const result = results[index];
+      if (result && !result.error) {
+        this.#settle(job);
+      } else {
+        // A request of its own finds out what is to become of the job.
+        const isRefused = tries === 1 && (result?.error ?? batchError)?.outcome === "refused";
+        void this.#sendReport(job, { route: "finish-items", result: job.itemResult as Data }, { mayBeDone: !isRefused });
+      }
+    }
+  }
+
+  /** Acknowledges jobs, if there are any, and fills the free slots in the same request. */
+  async #acknowledge(jobs: HeldJob[]): Promise<void> {
     const plain = jobs.filter((job) => !job.result);
     const receipts = plain.map((job) => job.delivery.receipt);
     const with_results = jobs.flatMap(({ delivery, result }) => (result ? [{ receipt: delivery.receipt, result }] : []));
@@ -311,6 +348,7 @@ export class Intake {
           results = answer.results;
           return [];
         }
+        if (jobs.length === 0) return (await this.nodes.call("queue/receive", { ...fields, wait_ms: 0 }, options)).messages;
         hasSentResults = true;
         const answer = await this.nodes.call("queue/ack-and-receive", { ...fields, receipts, with_results }, options);
         results = answer.results;
@@ -337,8 +375,6 @@ export class Intake {
         void this.#sendReport(job, { route: "ack", result: job.result }, { mayBeDone });
       }
     }
-    this.#batchesInFlight--;
-    this.pump();
   }
 
   /** Starts to renew the lease of a delivery. The main thread gets the job as soon as that lease is certain. */
@@ -411,8 +447,11 @@ export class Intake {
     job.isReported = true;
     job.overruled = overruled;
     if (overruled) job.renewal.lose(overruled);
-    if (report.route === "ack" && this.#fitsBatch(report.result)) {
+    if (report.route === "ack" && this.#fitsBatch(report.result?.value.text?.length ?? 0, BATCH_RESULT_CHARACTERS_MAX)) {
       job.result = report.result;
+      this.#pendingAcks.push(job);
+    } else if (report.route === "finish-items" && this.#fitsBatch(Buffer.byteLength(report.result.text ?? ""), BATCH_ITEM_BYTES_MAX)) {
+      job.itemResult = report.result;
       this.#pendingAcks.push(job);
     } else if (report.route === "nack" && report.fallback) {
       void this.#reportUnlessOutage(job, report, report.fallback);
@@ -429,21 +468,16 @@ export class Intake {
     await this.#sendReport(job, job.hasFallenBack ? afterOutage : failure, { mayBeDone: false });
   }
 
-  #fitsBatch(result: JobResult | undefined): boolean {
-    const characters = result?.value.text?.length ?? 0;
-    return characters <= BATCH_RESULT_CHARACTERS_MAX / Math.min(this.config.concurrency, BATCH_MAX);
+  /** Whether a result stays within its share of a full batch. */
+  #fitsBatch(size: number, batchSizeMax: number): boolean {
+    return size <= batchSizeMax / Math.min(this.config.concurrency, BATCH_MAX);
   }
 
   /** Sends a report in a request of its own, through any outage. `mayBeDone` means that a batch may have executed it. */
   async #sendReport(job: HeldJob, report: Report, { mayBeDone }: { mayBeDone: boolean }): Promise<void> {
     this.#reportsInFlight++;
-    // All of a report but these three goes on the wire. Only a nack has the last two, hence the defaults.
-    const { route, fallback: _, isTimeout: __, ...fields } = { fallback: undefined, isTimeout: false, ...report };
-    // A failure that no code has thrown has no stack. Its traceback is then the whole reason, of which a node keeps only the start.
-    const traceback = report.route === "nack" ? { traceback: report.traceback || report.reason } : undefined;
-    const request = { queue: this.config.queue, receipt: job.delivery.receipt, ...fields, ...traceback };
     try {
-      const answer = await this.nodes.call(`queue/${route}`, request, { deadline: Infinity });
+      const answer = await this.#requestReport(job.delivery.receipt, report);
       job.delayMs = (answer as { delay_ms?: number }).delay_ms;
       this.#settle(job);
     } catch (error) {
@@ -451,6 +485,19 @@ export class Intake {
     }
     this.#reportsInFlight--;
     this.pump();
+  }
+
+  #requestReport(receipt: string, report: Report): Promise<object> {
+    const { queue } = this.config;
+    if (report.route === "finish-items") {
+      const request = { queue, items: [{ receipt, result: report.result }] };
+      return this.nodes.call("queue/finish-items", request, { deadline: Infinity, failure: ({ results }) => results[0]?.error });
+    }
+    // All of a report but these three goes on the wire. Only a nack has the last two, hence the defaults.
+    const { route, fallback: _, isTimeout: __, ...fields } = { fallback: undefined, isTimeout: false, ...report };
+    // A failure that no code has thrown has no stack. Its traceback is then the whole reason, of which a node keeps only the start.
+    const traceback = report.route === "nack" ? { traceback: report.traceback || report.reason } : undefined;
+    return this.nodes.call(`queue/${route}`, { queue, receipt, ...fields, ...traceback }, { deadline: Infinity });
   }
 
   #onReportRefused(job: HeldJob, report: Report, error: TrineError, mayBeDone: boolean): void {

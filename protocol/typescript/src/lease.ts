@@ -13,7 +13,7 @@ export class Lease {
   reason?: Error;
   isLost = false;
   /** The timeout of a job. Its timer cannot fire inside a busy loop, so `isStopped` checks it too. */
-  timeout?: { at: number; expire(): void };
+  timeout?: { at: number; expire(): void; restart(extraMs?: number): void };
   #controller?: AbortController;
   #isOver = false;
   #isUnserved = false;

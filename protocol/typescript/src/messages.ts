@@ -4,12 +4,12 @@ import type { Moment } from "./clock.js";
 import type { Request } from "./http.js";
 import type { StartCells } from "./starts.js";
 import { setImmediate } from "./timers.js";
-import type { Delivery } from "./wire.js";
+import type { Data, Delivery } from "./wire.js";
 
 type ReportTo<R extends "ack" | "nack" | "snooze" | "finish-call"> = { route: R } & Omit<Request<`queue/${R}`>, "queue" | "receipt">;
 
 /** The request that ends an attempt, without its queue and receipt. */
-export type Report = ReportTo<"ack"> | Nack | ReportTo<"snooze"> | Decline | FinishCall;
+export type Report = ReportTo<"ack"> | Nack | ReportTo<"snooze"> | Decline | FinishCall | FinishItem;
 
 /** After a timeout or a call that no node has served, `fallback` is sent instead if the cluster was away. */
 export type Nack = ReportTo<"nack"> & { fallback?: Report; isTimeout?: boolean };
@@ -17,11 +17,19 @@ export type Nack = ReportTo<"nack"> & { fallback?: Report; isTimeout?: boolean }
 /** Acknowledges a job that a step has called. */
 type FinishCall = ReportTo<"finish-call">;
 
+/** Acknowledges a job of a map. The intake puts it into the list of a request. */
+type FinishItem = { route: "finish-items"; result: Data };
+
 /** No handler has begun, so the job loses no attempt. */
 type Decline = { route: "decline"; reason: string; waits_for_suspect?: boolean };
 
 /** Acknowledges a job that has no result to store. */
 export const ACK: Report = { route: "ack" };
+
+/** Whether a report ends its job as done. */
+export function isSuccess({ route }: Report): boolean {
+  return route === "ack" || route === "finish-call" || route === "finish-items";
+}
 
 /** Returns a job to its queue without using an attempt. */
 export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };

@@ -10,7 +10,7 @@ import { HEADERS_BYTES_MAX, HEADERS_MAX } from "./trace.js";
 /** Postgres takes 65,535 parameters in a statement. */
 const ROWS_MAX = 1_000;
 // The limits of a node. The relay would park a row beyond them, long after its sender has committed.
-const BYTES_MAX = { "the job": 1 << 20, queue: 512, key: 128, tenant: 64, unique: 256, dedupId: 128, name: 128, value: 64 << 10 };
+const BYTES_MAX = { "the job": 1 << 20, queue: 512, key: 128, tenant: 64, unique: 256, dedupId: 128, name: 128, value: 1 << 20 };
 
 /** A connection to Postgres, such as a `Client` or `PoolClient` of the package `pg`. The parameters of `text` are `$1`, `$2` and so on. */
 export interface SqlConnection {

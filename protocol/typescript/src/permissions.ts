@@ -1,8 +1,7 @@
 // Asks the cluster which permissions a worker lacks, so that no job does its work and then dies for one.
 //
-// A *need* is a permission without which some jobs have to wait. A *want* is one that the worker can do without. Both are lines of the
-// access file. If a check fails, the worker goes on with what it knew before. No job starts before a check, so the check includes the
-// feature level (`level.ts`).
+// A *need* is a permission without which some jobs have to wait, as a line of the access file. If a check fails, the worker goes on with
+// what it knew before. No job starts before a check, so the check includes the feature level (`level.ts`).
 
 import { pause } from "./call.js";
 import { now } from "./clock.js";
@@ -19,14 +18,14 @@ const INTERVAL_MS = 60_000;
 const CHECK_MS = 10_000;
 /** How long the first poll waits for a check. After that, the first job waits in its place. */
 const FIRST_CHECK_MS = 1_000;
-/** The limit of a node on each list of a request. */
+/** The limit of a node on the lines of a request. */
 const LINES_MAX = 256;
 
 export function permissionToTake(queue: string): string {
   return `queue:take ${queue}`;
 }
 
-/** Covers the results, progress and tracebacks of a queue, or of the partition with whose number a receipt ends. */
+/** Covers the results of a queue, or of the partition with whose number a receipt ends. */
 export function permissionToStore(queue: string, receipt = ""): string {
   const partition = /^(.+)#([1-5]?\d|6[0-3])$/s.exec(queue);
   const whole = partition?.[1] ?? queue;
@@ -39,6 +38,10 @@ export function permissionToStore(queue: string, receipt = ""): string {
 
 function listOf(items: string[], separator: string): string {
   return [...new Set(items)].sort().join(separator);
+}
+
+function effectOfMissing(line: string): string {
+  return line.startsWith("queue:take") ? "the jobs of those queues wait" : "jobs whose result is to be stored wait";
 }
 
 interface Listeners {
@@ -54,7 +57,6 @@ export class Permissions {
   readonly #needsOfTasks: string[][] = [];
   /** Those of the tasks, and those that jobs have added. */
   readonly #needs: Set<string>;
-  readonly #wants: string[] = [];
   /** The needs for whose check no job has to wait. */
   readonly #checked = new Set<string>();
   #missing = new Set<string>();
@@ -79,7 +81,6 @@ export class Permissions {
     this.#nodes = new Nodes(connection);
     for (const queue of queues) {
       const [take, write] = [permissionToTake(queue), permissionToStore(queue)];
-      this.#wants.push(write);
       const own = tasks.filter((task) => task.handler && task.queue === queue);
       for (const task of own) this.#needsOfTasks.push(task.options.keep ? [take, write] : [take]);
       // In a queue of no task, such as a dead-letter queue, only the jobs tell what else is needed.
@@ -139,7 +140,7 @@ export class Permissions {
     const needs = [...this.#needs];
     let answer: Answer<"access/check"> | undefined;
     try {
-      answer = await this.#ask(needs, this.#wants);
+      answer = await this.#ask(needs);
     } catch (error) {
       if (!isRefusal(error)) return;
     }
@@ -167,11 +168,10 @@ export class Permissions {
     return { deadline: Math.max(CHECK_MS, patience.ms), signal: this.#stopped.signal };
   }
 
-  async #ask(needs: string[], wants: string[]): Promise<Answer<"access/check">> {
-    const request = { needs: needs.slice(0, LINES_MAX), wants: wants.slice(0, LINES_MAX) };
-    const answer = await this.#nodes.call("access/check", request, this.#limits);
-    if (Math.max(needs.length, wants.length) <= LINES_MAX) return answer;
-    const rest = await this.#ask(needs.slice(LINES_MAX), wants.slice(LINES_MAX));
+  async #ask(needs: string[]): Promise<Answer<"access/check">> {
+    const answer = await this.#nodes.call("access/check", { needs: needs.slice(0, LINES_MAX) }, this.#limits);
+    if (needs.length <= LINES_MAX) return answer;
+    const rest = await this.#ask(needs.slice(LINES_MAX));
     return { ...answer, missing: [...answer.missing, ...rest.missing] };
   }
 
@@ -183,7 +183,7 @@ export class Permissions {
     }
     // One line covers the other partitions too.
     const lines = missing.map((line) => JSON.stringify(line.replace(/#\d+\.\*$/, "#*")));
-    const effects = missing.map((line) => this.#effectOfMissing(line));
+    const effects = missing.map(effectOfMissing);
     const remedy = `add to 'may' of [identity.${identity}]: ${listOf(lines, ", ")}`;
     const advice = `missing permissions: ${remedy} (until then, ${listOf(effects, "; ")})`;
     if (this.#needsOfTasks.every((needs) => needs.some((need) => this.isMissing(need)))) {
@@ -192,11 +192,5 @@ export class Permissions {
       console.warn("trine: warning: %s", advice);
     }
     this.#loggedAdvice = advice;
-  }
-
-  #effectOfMissing(line: string): string {
-    if (line.startsWith("queue:take")) return "the jobs of those queues wait";
-    if (this.#needs.has(line)) return "jobs whose result is to be stored wait";
-    return "progress and tracebacks are not stored";
   }
 }

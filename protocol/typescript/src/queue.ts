@@ -1,8 +1,9 @@
-// A queue as its operator sees it: counts, the pause, and dead jobs.
+// A queue as its operator sees it: counts, the pause, dead jobs, and the streams of jobs.
 
 import { inspect } from "node:util";
 import { readEnvelope } from "./attempt.js";
 import { checkOptions } from "./check.js";
+import { type EventsOptions, followEvents, type JobEvent } from "./events.js";
 import type { Abortable, Nodes, Request } from "./http.js";
 import { idText, type JobRef, which } from "./refs.js";
 import type { FoundMessage } from "./wire.js";
@@ -74,6 +75,11 @@ export class Queue {
 
   async resume(options?: Abortable): Promise<void> {
     await this.nodes.call("queue/set-flow", { queue: this.name, flow: "open" }, { signal: options?.signal });
+  }
+
+  /** Like `task.events`, for a job of any task. */
+  events<Value = unknown>(job: JobRef, options: EventsOptions = {}): AsyncGenerator<JobEvent<Value>, void, undefined> {
+    return followEvents(this.nodes, this.name, job, options);
   }
 
   /** Yields the dead jobs, beginning with the one that died last. */

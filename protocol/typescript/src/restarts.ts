@@ -3,6 +3,7 @@
 // A node does not count a delivery that is given back, and the process is about to end. So each restart is stored as a step of the job.
 
 import type { Nodes } from "./http.js";
+import { resumeSteps } from "./known-steps.js";
 import type { QueueReceipt } from "./wire.js";
 
 /**
@@ -20,7 +21,8 @@ export const COUNT_MS = 10_000;
 export async function useFreeRestart(nodes: Nodes, delivery: QueueReceipt): Promise<number | undefined> {
   let used = 0;
   try {
-    const { steps } = await nodes.call("queue/resume-steps", delivery, { deadline: COUNT_MS });
+    const resumed = await resumeSteps(nodes, delivery, { deadline: COUNT_MS });
+    const steps = "known" in resumed ? [...resumed.known.steps.values()] : [];
     used = steps.filter(({ name }) => name.startsWith(STEP_PREFIX)).length;
     if (used >= FREE_RESTARTS_MAX) return undefined;
     await nodes.call("queue/step", { ...delivery, name: `${STEP_PREFIX}${used + 1}`, result: { text: "null" } }, { deadline: COUNT_MS });

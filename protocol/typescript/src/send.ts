@@ -171,7 +171,8 @@ export class Sender implements Batchable<Send, wire.SendResult, Sent> {
     const useWait = () => {
       stored.push(...convertAnswers());
       const next = writeNext();
-      next?.messages.payloads.encode();
+      // A batch of one is sent alone, which encodes it.
+      if (next && next.sends.length > 1) next.messages.payloads.encode();
       return next;
     };
     for (let batch = writeNext(); batch; ) {

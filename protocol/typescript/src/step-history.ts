@@ -3,35 +3,35 @@
 // A step has three marks. `awaited`: its end will wake the job. `handled`: another step has followed its failure, which is therefore final.
 // `abandoned`: the job has gone on without it, because a branch beside it has failed.
 //
-// *Room* is space in the cluster's limited memory for steps. A step is *late* if it begins when a wait has already ended the attempt.
+// *Room* is space in the cluster's quota for steps. A step is *late* if it begins when a wait has already ended the attempt.
 
 import { createHash } from "node:crypto";
 import { Snooze, TrineError } from "./errors.js";
 import type { Answer, CallOptions, Nodes, Request } from "./http.js";
 import { encode } from "./json.js";
+import { type KnownSteps, resumeSteps, stepId } from "./known-steps.js";
 import type { Lease } from "./lease.js";
 import type { QueueReceipt, Step, StepEntry, StepName } from "./wire.js";
 
 /** So long the report of a late step outlasts an outage. It keeps the process alive meanwhile. */
 const LATE_MS = 600_000;
-const STEPS_MAX = 1_000;
+const STEPS_MAX = 10_000;
 const ATTEMPTS_MAX = 2 ** 32 - 1;
 /** The steps that one request may name. */
 const BATCH_MAX = 256;
+/** Begins the names of the steps that a worker stores for itself. */
+const PRIVATE_PREFIX = "trine:";
+export const PATCH_PREFIX = "trine:patched:";
 
 export type StoredStep = Step & Partial<StepEntry>;
 export type StepFields = Pick<Request<"queue/step">, "sleep_ms" | "wait" | "call" | "result">;
+type MapFields = Omit<Request<"queue/map">, keyof QueueReceipt | "name">;
 type Patience = Pick<CallOptions<unknown>, "deadline" | "onTry">;
 
 /** A job may go on without the same wait more than once, as in a loop. `count` starts at 1. */
 export interface Abandonment {
   step: StepName;
   count: number;
-}
-
-/** Steps of different kinds may share a name. */
-export function stepId({ kind, name }: Pick<Step, "kind" | "name">): string {
-  return `${kind} ${name}`;
 }
 
 function digestOf(step: StepName): string {
@@ -49,6 +49,10 @@ export class StepHistory {
   /** This delivery has stored a new step. Progress resets the job's attempts, so this one now counts as the first. */
   hasRenewedAttempts = false;
   readonly #steps = new Map<string, StoredStep>();
+  /** The stored steps that an earlier run has reached, and this one has not: their positions in the order of first use, by their ids. */
+  readonly #remaining = new Map<string, number>();
+  /** The position of the last stored choice of `job.first` that this run has come to. */
+  #lastChoice = 0;
   /** The ids of the steps that are stored, or about to be. */
   readonly #counted = new Set<string>();
   /** Parallel branches share the request that handles a failure. */
@@ -60,7 +64,7 @@ export class StepHistory {
     deadline: Infinity,
     onTry: (lastError) => {
       if (!lastError) return;
-      // `job.call` fails if the queue of the called task is draining. Throwing here stops the retries.
+      // A call or a map fails if the queue of its task is draining. Throwing here stops the retries.
       if (lastError.code === "QueueDraining") throw new TrineError(lastError.code, "refused", lastError.detail, lastError.hint);
       this.lease.check();
     },
@@ -70,16 +74,58 @@ export class StepHistory {
     readonly nodes: Nodes,
     readonly delivery: QueueReceipt,
     private readonly lease: Lease,
+    /** What the worker has from an earlier delivery, until `load` brings it up to date. */
+    public known?: KnownSteps,
   ) {}
 
   /** Reads the steps at its first call. Resolves to the time for which the job has to wait for room, or to 0. */
   load(): Promise<number> {
-    this.#loading ??= this.nodes.call("queue/resume-steps", this.delivery, this.#patience).then(({ key, steps, wait_ms }) => {
-      this.key = key;
-      for (const step of steps) this.#note(step);
-      return wait_ms ?? 0;
+    this.#loading ??= resumeSteps(this.nodes, this.delivery, this.#patience, this.known).then((resumed) => {
+      if ("waitMs" in resumed) return resumed.waitMs;
+      this.#begin(resumed.key, resumed.known);
+      return 0;
     });
     return this.#loading;
+  }
+
+  #begin(key: string, known: KnownSteps): void {
+    this.key = key;
+    this.known = known;
+    for (const [id, step] of known.steps) {
+      // This run changes the marks of its own copy.
+      this.#note({ ...step });
+      const isPrivate = step.name.startsWith(PRIVATE_PREFIX) && !step.name.startsWith(PATCH_PREFIX);
+      if (!isPrivate && !step.early) this.#remaining.set(id, this.#steps.size);
+    }
+  }
+
+  /** An earlier run has come further than this one. */
+  get isReplaying(): boolean {
+    return this.#remaining.size > 0;
+  }
+
+  /** Notes that this run has come to a step. Returns whether that shows that an earlier run has been here too. */
+  reach(step: StepName): boolean {
+    return this.#remaining.delete(stepId(step));
+  }
+
+  /** Call it before the step of the choice is reached. */
+  noteChoice(step: StepName): void {
+    this.#lastChoice = Math.max(this.#lastChoice, this.#remaining.get(stepId(step)) ?? 0);
+  }
+
+  /** A replay never reaches the losers of a choice, so they must not remain. Call it only while no other branch runs. */
+  skipLosers(): void {
+    for (const [id, position] of this.#remaining) {
+      if (position >= this.#lastChoice) break;
+      this.#remaining.delete(id);
+    }
+  }
+
+  /** No run has taken the step. A wait may have its signal already, and is `early` then. */
+  isNew(step: StepName): boolean {
+    const stored = this.find(step);
+    return !stored || stored.early === true;
   }
 
   find(step: StepName): StoredStep | undefined {
@@ -104,11 +150,25 @@ export class StepHistory {
 
   async store(step: StepName, fields: StepFields): Promise<StoredStep> {
     // A function's result is always new, even if its step is known from a failed attempt. Other steps are new only the first time.
-    const isProgress = step.kind === "run" || !this.find(step);
-    const stored = await this.nodes.call("queue/step", { ...this.delivery, name: step.name, ...fields }, this.#patience);
+    const isProgress = step.kind === "run" || this.isNew(step);
+    const options = { ...this.#patience, mayWait: fields.call?.may_wait };
+    const stored = await this.nodes.call("queue/step", { ...this.delivery, name: step.name, ...fields }, options);
+    return this.#noteAnswer(step, stored, isProgress);
+  }
+
+  /** Sends items of a map. `next` is the position of the first one that is still missing. */
+  async map(step: StepName, fields: MapFields): Promise<{ stored: StoredStep; next?: number }> {
+    // A large map takes many requests, and a later delivery can go on from any of them.
+    this.lease.check();
+    const answer = await this.nodes.call("queue/map", { ...this.delivery, name: step.name, ...fields }, this.#patience);
+    return { stored: this.#noteAnswer(step, answer.step, this.isNew(step)), next: answer.next };
+  }
+
+  #noteAnswer(step: StepName, stored: Step, isProgress: boolean): StoredStep {
     this.hasRenewedAttempts ||= isProgress;
-    // The other ages are from the start of this delivery, so this outcome is newer than all of them.
-    return this.#note({ ...stored, age_ms: 0, abandoned: this.find(step)?.abandoned });
+    const known = this.find(step);
+    // The other ages are from the start of this delivery, so this outcome is newer than all of them, unless it is an early signal.
+    return this.#note({ ...stored, age_ms: known?.early ? known.age_ms : 0, abandoned: known?.abandoned });
   }
 
   /** Counts a failure of a function. The step still waits if it has attempts left. */

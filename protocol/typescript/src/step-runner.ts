@@ -12,13 +12,16 @@
 
 import type { Branch, Halt } from "./branch.js";
 import { scope } from "./context.js";
+import type { Emitter } from "./emitter.js";
 import { hasCode, Snooze, UnrecoverableError } from "./errors.js";
 import { isDueToOutage } from "./job-outage.js";
 import { decode, encode } from "./json.js";
+import { stepId } from "./known-steps.js";
 import type { Lease } from "./lease.js";
+import { type MapAction, readOutcomes, sendItems } from "./map.js";
 import { decodeError, type ErrorClass, encodeError, lostClass, quotes, restoreError, wraps } from "./step-errors.js";
-import { type StepFields, type StepHistory, type StoredStep, stepId } from "./step-history.js";
-import type { RetryDefaults, StepName } from "./wire.js";
+import type { StepFields, StepHistory, StoredStep } from "./step-history.js";
+import type { CallStep, RetryDefaults, StepName } from "./wire.js";
 
 /** A loop that retries a final failure would never end. It is stopped so many rounds after the attempts that the step has had. */
 const RETHROWS_MAX = 100;
@@ -29,6 +32,8 @@ const FULL_FAILURES_BYTES = 32 * 1_024;
 const SHORT_FAILURE_BYTES = 400;
 /** Keeps a job with many failures from using up its steps for their followers. */
 const FOLLOWERS_MAX = 50;
+/** The longest time for which a node waits for the result of a call. */
+const CALL_WAIT_MS_MAX = 1_000;
 
 /**
  * The step that has followed an error whose copy fails `instanceof`. Suppose that `error instanceof Declined` begins a refund, and the worker
@@ -53,9 +58,12 @@ export interface StepOptions {
 }
 
 type StepFunction = StepOptions & { run: (idempotencyKey: string) => unknown };
-type Call = Pick<StepFields, "call"> & { errorOf: (reason: string) => Error };
+/** `mayWait` tells whether the job may keep its slot for a moment, in case the result comes soon. */
+type Call = { call: CallStep; errorOf: (reason: string) => Error; mayWait: () => boolean };
+/** The marker of `job.patched`. */
+type Patch = { isPatch: true };
 /** What a step does unless it has an outcome. */
-export type Action = StepFunction | Call | StepFields;
+export type Action = StepFunction | Call | MapAction | Patch | StepFields;
 /** What a step gives the handler unless it has failed. A wait reads its own value, so that the handler can catch a bad signal. */
 export type StepOutcome = { stored: StoredStep; value: unknown };
 /** An outcome, an error for the handler, or a halt. */
@@ -108,6 +116,8 @@ export class StepRunner {
     readonly history: StepHistory,
     private readonly lease: Lease,
     private readonly limits: JobLimits,
+    /** A job has none until it emits. */
+    private readonly emitter: () => Emitter | undefined,
   ) {}
 
   get isLastAttempt(): boolean {
@@ -135,7 +145,7 @@ export class StepRunner {
     const failures = [...branch.failures.values()];
     try {
       await Promise.all(failures.map((step) => this.history.reopen(step)));
-      await this.#countSnooze(failures.at(-1));
+      await this.#countSnooze(branch.lastFailure);
     } catch (error) {
       this.noteFault(error);
     }
@@ -165,12 +175,24 @@ export class StepRunner {
   }
 
   async #storeFollower(failures: StepName[], next: StepName): Promise<void> {
-    for (const failed of failures.slice(0, FOLLOWERS_MAX)) {
+    for (const failed of failures) {
       const className = this.#lostClasses.get(stepId(failed));
       if (!className) continue;
       this.#lostClasses.delete(stepId(failed));
       const follower: Follower = { id: stepId(next), className };
       await this.history.store(this.history.followerMarker(failed), { result: encode(follower) });
+    }
+  }
+
+  /** Removes the failures and abandonments that no later step has to store or check. Otherwise each step would go through all of them. */
+  forgetSettled({ failures, abandonments }: Branch): void {
+    for (const [id, failed] of failures) {
+      const follower = this.#followers.get(id);
+      const needsFollower = this.#lostClasses.has(id) || (follower && !this.#asked.has(follower.id));
+      if (!needsFollower && this.history.find(failed)?.handled) failures.delete(id);
+    }
+    for (const abandonment of abandonments) {
+      if (this.history.hasAbandoned(abandonment)) abandonments.delete(abandonment);
     }
   }
 
@@ -183,7 +205,9 @@ export class StepRunner {
 
   /** An error that is not stored must not decide which steps run, because the next run may not meet it. */
   noteFault(error: unknown): void {
-    const reject = hasCode(error, "TooLarge") || error instanceof UnrecoverableError;
+    // A step stays too large, whereas the quota may have room for the events in the next attempt.
+    const isTooLarge = hasCode(error, "TooLarge") && !this.emitter()?.hasFailedWith(error);
+    const reject = isTooLarge || error instanceof UnrecoverableError;
     if (!this.fault || reject) this.fault = { error, reject };
   }
 
@@ -199,6 +223,7 @@ export class StepRunner {
 
   async #take(branch: Branch, step: StepName, action: Action): Promise<Taken | undefined> {
     this.#asked.add(stepId(step));
+    this.forgetSettled(branch);
     // These are read before the first `await`. A step beside this one may fail during it, but the handler has not seen that failure, so
     // this step is no compensation for it, and must not make it final.
     const failures = [...branch.failures.values()];
@@ -206,6 +231,8 @@ export class StepRunner {
     // The cluster may have no room for the steps of another job yet.
     const waitForRoomMs = await this.history.load();
     if (waitForRoomMs) return { halt: { why: "busy", step, waitMs: waitForRoomMs } };
+    const isPatched = !this.history.isReplaying;
+    this.#reach(branch, step, { beginsNewCode: !("isPatch" in action) || isPatched });
 
     // If an earlier run has gone on without this wait, this one has to go the same way, even if the wait has ended since.
     const isAbandoned = branch.parent && this.history.hasAbandoned({ step, count: this.#nextAbandonment(step) });
@@ -216,13 +243,13 @@ export class StepRunner {
       const retry = await this.#retryForLoop(step);
       if (retry) return { halt: retry };
     }
-    if (stored && stored.state !== "waiting") return this.#read(step, stored, action);
+    if (stored && stored.state !== "waiting" && !stored.early) return this.#read(step, stored, action);
 
     // The refusal comes before the wait is stored. Otherwise the next attempt could find it over, and go on.
     if (!stored && step.kind !== "run") checkNoLock(step);
 
-    // The step has no outcome. If it is a compensation, what has led to it is made final before it begins.
-    if (failures.length > 0 || branch.abandonments.size > 0) {
+    // The step has no outcome, or is an early signal. If it is a compensation, what has led to it is made final before it begins.
+    if (failures.length > 0 || unfinished.length > 0 || branch.abandonments.size > 0) {
       await Promise.all(unfinished);
       this.checkFollowers(failures);
       if (!this.#mayBegin(branch)) return undefined;
@@ -236,8 +263,32 @@ export class StepRunner {
     if ("run" in action) return this.#runFunction(step, action);
     // The cluster already knows that this step's end has to wake the job, so there is nothing to store.
     if (stored?.awaited) return this.#read(step, stored, action);
-    const fields = "errorOf" in action ? { call: action.call } : action;
+    await this.emitter()?.flush();
+    if ("map" in action) return this.#read(step, await sendItems(this.history, step, action), action);
+    if ("errorOf" in action) return this.#read(step, await this.#call(step, action), action);
+    const fields = "isPatch" in action ? { result: encode(isPatched) } : action;
     return this.#read(step, await this.history.store(step, fields), action);
+  }
+
+  /**
+   * Decides on the events that are held before a step. They are stored before their step is, so an earlier run that has come here has sent
+   * them. A branch decides only on its own events, and the handler's own flow on all. `beginsNewCode`: a step that is not stored shows that
+   * the replay is over.
+   */
+  #reach(branch: Branch, step: StepName, { beginsNewCode }: { beginsNewCode: boolean }): void {
+    const eventStep = branch.parent ? branch.eventStep : undefined;
+    const wasReachedBefore = this.history.reach(step);
+    if (wasReachedBefore) this.emitter()?.dropHeld(eventStep);
+    else if (beginsNewCode && this.history.isNew(step)) this.emitter()?.sendHeld(eventStep);
+  }
+
+  /** A timeout applies to each run, and a call ends a run unless the node waits for it. So that wait does not count, nor the time before. */
+  async #call(step: StepName, { call, mayWait }: Call): Promise<StoredStep> {
+    if (!mayWait()) return this.history.store(step, { call });
+    this.lease.timeout?.restart(CALL_WAIT_MS_MAX);
+    const stored = await this.history.store(step, { call: { ...call, may_wait: true } });
+    this.lease.timeout?.restart();
+    return stored;
   }
 
   /** For a handler that retries in a loop of its own. After three stored failures, three rounds are a replay, and the fourth is a new attempt. */
@@ -260,6 +311,7 @@ export class StepRunner {
 
   #mayBegin(branch: Branch): boolean {
     this.lease.check();
+    this.emitter()?.check();
     return !this.fault && !branch.retry;
   }
 
@@ -280,7 +332,10 @@ export class StepRunner {
   /** Turns a stored step into what its branch gets. */
   #read(step: StepName, stored: StoredStep, action: Action): Taken {
     if (stored.state === "waiting") return { halt: { why: step.kind === "call" ? "busy" : "idle", step, waitMs: stored.left_ms ?? 0 } };
-    if (stored.state !== "failed") return { outcome: { stored, value: step.kind === "wait" ? undefined : readValue(stored) } };
+    if (stored.state !== "failed") {
+      const value = step.kind === "wait" ? undefined : readValue(stored);
+      return { outcome: { stored, value: "map" in action ? readOutcomes(this.history, step, value, action) : value } };
+    }
 
     const thrown = this.#thrown.get(stepId(step)) ?? { step, error: this.#errorOf(step, stored.reason ?? "", action), times: 0 };
     this.#thrown.set(stepId(step), thrown);
@@ -311,6 +366,7 @@ export class StepRunner {
     }
     this.#inLastAttempt.delete(step.name);
     this.#thrown.delete(stepId(step));
+    await this.emitter()?.flush();
 
     let result: StepFields["result"];
     try {
@@ -327,6 +383,7 @@ export class StepRunner {
     // The function may have turned an interruption into any error.
     this.lease.check();
     if (error instanceof Snooze || (await isDueToOutage(error, this.history.nodes, this.history.delivery))) throw error;
+    await this.emitter()?.flush();
     const reject = error instanceof UnrecoverableError;
     const { reason, isShortened } = this.#encodeFailure(error, reject);
     const attempts = reject ? 1 : action.attempts;
@@ -334,7 +391,7 @@ export class StepRunner {
     if (stored.state === "waiting") return { halt: { why: "retry", step, error, waitMs: stored.left_ms ?? 0 } };
     const classes = action.errors ?? [];
     const className = lostClass(error, classes);
-    if (className) this.#lostClasses.set(stepId(step), className);
+    if (className && this.#thrown.size < FOLLOWERS_MAX) this.#lostClasses.set(stepId(step), className);
     // This run must not decide by a text or a property that a replay lacks.
     const ownClass = error instanceof Error ? [error.constructor as ErrorClass] : [];
     const thrown = isShortened ? restoreError(decodeError(reason), [...classes, ...ownClass]) : error;

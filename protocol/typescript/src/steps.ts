@@ -15,10 +15,12 @@
 
 import { Branch, type Halt, shortestWaitMs } from "./branch.js";
 import { type Scope, scope } from "./context.js";
+import type { Emitter, Part } from "./emitter.js";
 import { LostError, SuspendedError } from "./errors.js";
 import { decode, encode } from "./json.js";
+import { stepId } from "./known-steps.js";
 import type { Lease } from "./lease.js";
-import { stepId } from "./step-history.js";
+import { PATCH_PREFIX } from "./step-history.js";
 import type { Action, StepOutcome, StepRunner, Taken } from "./step-runner.js";
 import { setImmediate } from "./timers.js";
 import type { StepName } from "./wire.js";
@@ -36,6 +38,8 @@ export interface AttemptControl {
   retry(error: unknown, delayMs: number): void;
   /** A late step could not be told to the cluster. */
   emitError(error: Error): void;
+  /** Whether the worker could get the result of a job in this queue soon, without the slot of the caller. */
+  mayWaitFor(queue: string): boolean;
 }
 
 const never = () => new Promise<never>(() => {});
@@ -54,9 +58,15 @@ function callers(): string[] {
   }
 }
 
-function checkName(name: string): void {
-  const isValid = typeof name === "string" && name !== "" && Buffer.byteLength(name) <= NAME_BYTES_MAX;
-  if (!isValid) throw new TypeError(`the name of a step has 1 to ${NAME_BYTES_MAX} bytes`);
+/** The `Promise.all`, `allSettled` or `any` that awaits the calling code. Their frames read like `async Promise.all (index 0)`. */
+function combinatorOfCaller(): string | undefined {
+  const frame = callers().find((caller) => /^async Promise\.\w+ \(index/.test(caller));
+  return frame?.split(" ")[1];
+}
+
+function checkName(name: string, what = "step", bytesMax = NAME_BYTES_MAX): void {
+  const isValid = typeof name === "string" && name !== "" && Buffer.byteLength(name) <= bytesMax;
+  if (!isValid) throw new TypeError(`the name of a ${what} has 1 to ${bytesMax} bytes`);
 }
 
 export class Steps {
@@ -68,6 +78,9 @@ export class Steps {
   readonly #running = new Set<Promise<unknown>>();
   /** The handler's own flow. */
   readonly #main = new Branch();
+  /** The answers of `job.patched`, by name. */
+  readonly #patches = new Map<string, boolean>();
+  #stepsBegun = 0;
   /** A mistake of the handler, which fails the attempt in place of a suspension. */
   #mistake?: Error;
   /** The handler has had a turn of the event loop to react to the abort of its signal. */
@@ -98,8 +111,11 @@ export class Steps {
     const inStep = { ...caller, step: step.name, locks: [] };
     const running = scope.run(inStep, () => this.#run(branch, step, action));
     this.#running.add(running);
-    branch.running.set(running, branch.failures.size);
+    branch.running.set(running, branch.failureCount);
+    const order = ++this.#stepsBegun;
     const taken = await running;
+    // A step that will be retried counts too. What a `catch` emits then must not restart the events before the step.
+    branch.notePassed(step.name, order);
     this.#running.delete(running);
     branch.running.delete(running);
     if (taken && "outcome" in taken) return taken.outcome;
@@ -109,6 +125,58 @@ export class Steps {
     // A plain step waits only for the cluster. That is no mistake of its caller.
     if (step.kind !== "run") this.#refuseCombinator(what);
     return this.#wait(caller);
+  }
+
+  /**
+   * Whether the call that is about to be sent may wait for its result. It has to be all that the job does. A call that would be refused as a
+   * wait must not work just because its result comes quickly.
+   */
+  mayWaitFor(queue: string): boolean {
+    const isAlone = this.#state === "open" && this.#running.size === 1 && !scope.getStore()?.branch;
+    return isAlone && this.attempt.mayWaitFor(queue) && !combinatorOfCaller();
+  }
+
+  /** Returns whether the job takes the new code of a change. */
+  async patched(name: string): Promise<boolean> {
+    const caller = this.#callerScope("job.patched");
+    checkName(name, "patch", NAME_BYTES_MAX - PATCH_PREFIX.length);
+    const known = this.#patches.get(name);
+    if (known !== undefined) return known;
+    const marker: StepName = { kind: "run", name: PATCH_PREFIX + name };
+    // The stored steps of the other branches would make a new job look old.
+    if (caller.branch && !this.#main.used.has(stepId(marker))) {
+      throw new TypeError(`job.patched is inside a branch: ask job.patched('${name}') before the branches begin`);
+    }
+    // Another flow may be asking too. Both get the outcome that is stored first.
+    this.#used.delete(stepId(marker));
+    const { value } = await this.take(marker, { isPatch: true });
+    this.#patches.set(name, value === true);
+    return value === true;
+  }
+
+  /** Whether it is certain that no run has begun a step. */
+  async isNew(step: StepName): Promise<boolean> {
+    await this.runner.history.load().catch((error) => this.runner.noteFault(error));
+    return this.runner.fault === undefined && this.runner.history.find(step) === undefined;
+  }
+
+  /** Throws if the caller could not take a step of this name. */
+  checkStep(name: string): void {
+    this.#callerScope(`the step '${name}'`);
+    checkName(name);
+  }
+
+  /** Returns the part of the job in which the caller runs. If the replay is over, the events that it has held go first. */
+  enterPart(emitter: Emitter): Part {
+    const current = scope.getStore();
+    // The listener of a shared connection may run in the scope of another job.
+    const isOwn = current?.id === this.root.id && current.threadId === this.root.threadId;
+    const { step, branch = this.#main } = isOwn ? current : this.root;
+    // Before the first step, the stored steps may be unknown. The node leaves out what a replay emits there.
+    if (step || !branch.eventStep) return { step: step ?? "", isReplayed: false };
+    const isReplayed = this.runner.history.isReplaying;
+    if (!isReplayed) emitter.sendHeld();
+    return { step: branch.eventStep, isReplayed };
   }
 
   /** Runs each function until it ends or halts. */
@@ -121,6 +189,7 @@ export class Steps {
     const branches = await this.#runBranches(caller, functions);
     await this.#haltSnoozed(branches);
     for (const branch of branches) parent.join(branch);
+    if (!caller.branch) this.runner.history.skipLosers();
     const halts = branches.flatMap((branch) => branch.halts);
 
     // Compensation must not run beside work that is unfinished.
@@ -180,8 +249,11 @@ export class Steps {
     await history.ignore(halts.map((halt) => halt.step)).catch((error) => this.runner.noteFault(error));
     // The label is stored before the join, or else that step would count as the handler's answer to a failure of the winner.
     this.#used.delete(stepId(step));
+    history.noteChoice(step);
     await this.take(step, { result: encode(label) });
+    if (!caller.branch) history.skipLosers();
     parent.join(winner);
+    parent.notePassed(name, ++this.#stepsBegun);
     return [label, winner.result()];
   }
 
@@ -241,7 +313,7 @@ export class Steps {
     }
     branch.noteOutcome(this.runner.history.find(step)?.age_ms ?? 0);
     if ("error" in taken) {
-      branch.failures.set(stepId(step), step);
+      branch.noteFailure(step);
       // The handler may have a retry loop of its own.
       this.#used.delete(stepId(step));
     }
@@ -283,8 +355,10 @@ export class Steps {
 
   /** Resolves when each function has returned, thrown or begun to wait, and its running steps are stored. */
   #runBranches(caller: Scope, functions: readonly (() => unknown)[]): Promise<Branch[]> {
+    const parent = caller.branch ?? this.#main;
+    this.runner.forgetSettled(parent);
     const start = (run: () => unknown, resolve: (branch: Branch) => void) => {
-      const branch: Branch = new Branch(caller.branch ?? this.#main, () => resolve(branch));
+      const branch: Branch = new Branch(parent, () => resolve(branch));
       const finish = async (end: Branch["end"]) => {
         // The function may have left steps running, and the end of one may begin another.
         while (branch.running.size > 0) {
@@ -304,12 +378,9 @@ export class Steps {
     return Promise.all(functions.map((run) => new Promise<Branch>((resolve) => start(run, resolve))));
   }
 
-  /** Refuses a wait inside `Promise.all`, `allSettled` or `any`, whose frames read like `async Promise.all (index 0)`. */
   #refuseCombinator(what: string): void {
-    const frame = callers().find((caller) => /^async Promise\.\w+ \(index/.test(caller));
-    if (!frame) return;
-    const combinator = frame.split(" ")[1];
-    this.#refuse(`${what} waits inside ${combinator}`);
+    const combinator = combinatorOfCaller();
+    if (combinator) this.#refuse(`${what} waits inside ${combinator}`);
   }
 
   /** Stops a flow whose step begins after the handler has waited or ended. */

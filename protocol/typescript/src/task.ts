@@ -5,6 +5,7 @@ import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js
 import { checkSafeguards } from "./conditions.js";
 import { type Context, GUARDS, inSpan } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
+import { type EventsOptions, followEvents, type JobEvent } from "./events.js";
 import { checkFields, type FieldOf, unknownFields } from "./fields.js";
 import type { Abortable } from "./http.js";
 import type { Job } from "./job.js";
@@ -202,6 +203,15 @@ export class Task<Data = void, Result = void> {
     return this.#status(shown);
   }
 
+  /**
+   * Yields what the job emits, from the start or from the offset `after`, as it happens. The last event has the kind `end`.
+   *
+   * It goes on through failovers and outages of any length. To stop it while it waits, pass a `signal`, whose reason it then throws.
+   */
+  events<Value = unknown>(job: JobRef, options: EventsOptions = {}): AsyncGenerator<JobEvent<Value>, void, undefined> {
+    return followEvents(this.context.nodes, this.queue, job, options);
+  }
+
   /** Removes a job in any state, and aborts its handler's signal. Returns false if the job has ended before. */
   cancel(job: JobRef, options?: Abortable): Promise<boolean>;
   cancel(job: JobRef): Promise<boolean>;
@@ -253,6 +263,11 @@ export class Task<Data = void, Result = void> {
   /** @internal */
   pack(data: Data, options: JobOptions) {
     return { body: { text: this.#encode(data) }, ...message(options, this.options) };
+  }
+
+  /** @internal */
+  packBody(data: Data): string {
+    return this.#encode(data);
   }
 
   /** @internal */

@@ -12,6 +12,8 @@ export const HEADERS_MAX = 64;
 export const HEADERS_BYTES_MAX = 4_096;
 /** A node adds one header to some jobs, for `again`, a routing key or a calling job. The last is the longest, with the name of a queue. */
 const NODE_HEADER_BYTES_MAX = 560;
+/** The size of `trine-item` or `trine:detached`, with its value. */
+const MARK_BYTES_MAX = 20;
 /** These come first if there is no room for all. */
 const W3C_HEADERS = ["traceparent", "tracestate"];
 const PRINTABLE = /^[\t -~]+$/;
@@ -21,6 +23,8 @@ const RESERVED = /^trine[:-]/;
 export interface Room {
   /** The node will add a header of its own. */
   forNode?: boolean;
+  /** It will also add so many short ones, which mark a child as an item of a map or as detached. */
+  marks?: number;
   /** A limit for the trace, apart from that of all headers. */
   bytesMax?: number;
 }
@@ -37,8 +41,9 @@ export function traced(context: Context, own?: Headers, room: Room = {}): Header
 
   // JSON drops the headers that are `undefined`.
   const headers = Object.entries(own ?? {}).filter(([, value]) => value !== undefined);
-  const countMax = room.forNode ? HEADERS_MAX - 1 : HEADERS_MAX;
-  let bytesLeft = room.forNode ? HEADERS_BYTES_MAX - NODE_HEADER_BYTES_MAX : HEADERS_BYTES_MAX;
+  const { forNode, marks = 0 } = room;
+  const countMax = HEADERS_MAX - (forNode ? 1 : 0) - marks;
+  let bytesLeft = HEADERS_BYTES_MAX - (forNode ? NODE_HEADER_BYTES_MAX : 0) - marks * MARK_BYTES_MAX;
   for (const [name, value] of headers) bytesLeft -= Buffer.byteLength(name + value);
   bytesLeft = Math.min(bytesLeft, room.bytesMax ?? Infinity);
 

@@ -5,13 +5,14 @@
 
 import { EventEmitter } from "node:events";
 import { inspect } from "node:util";
-import { Attempt, attemptsOfTask, NOTICE_MS } from "./attempt.js";
+import { Attempt, type AttemptHost, attemptsOfTask, NOTICE_MS } from "./attempt.js";
 import type { BackgroundThread } from "./background.js";
 import { checkInteger, checkOptions, TIMER_MS_MAX } from "./check.js";
 import type { Context } from "./context.js";
 import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
-import { DECLINE_REFUSED, type EventOf, type ThreadEvent } from "./messages.js";
+import { StepCache } from "./known-steps.js";
+import { DECLINE_REFUSED, type EventOf, isSuccess, type ThreadEvent } from "./messages.js";
 import { Permissions } from "./permissions.js";
 import { closeOnSignals, programHandlesSignals, stopClosingOnSignals } from "./signals.js";
 import { newStartCells, type StartCells } from "./starts.js";
@@ -119,8 +120,9 @@ export class Worker {
   readonly #permissions: Permissions;
   readonly #id: number;
   readonly #grace?: number;
-  /** The program may add its listeners for signals after the worker has started. */
-  readonly #exitIfBlocked: () => number;
+  /** The slots in which no attempt runs, by the name of each queue. */
+  readonly #freeSlots = new Map<string, number>();
+  readonly #host: AttemptHost;
   /** Counts the queues whose intake has not stopped. */
   #queuesLeft: number;
   /** Why the cluster has refused the worker. */
@@ -134,7 +136,7 @@ export class Worker {
   /** @internal */
   constructor(
     private readonly context: Context,
-    private readonly tasks: ReadonlyMap<string, Task<unknown, unknown>>,
+    tasks: ReadonlyMap<string, Task<unknown, unknown>>,
     options: WorkerOptions,
   ) {
     checkOptions(options, "worker", ["concurrency", "queues", "grace", "visibility", "signals", "exitIfBlocked"]);
@@ -144,7 +146,16 @@ export class Worker {
     checkInteger("visibility", visibility, 100, 43_200_000);
     if (exitIfBlocked !== Infinity) checkInteger("exitIfBlocked", exitIfBlocked, 1_000, TIMER_MS_MAX);
     const queues = chooseQueues(tasks, options);
-    this.#exitIfBlocked = () => exitIfBlocked ?? (signals && !programHandlesSignals() ? EXIT_IF_BLOCKED_MS : Infinity);
+    this.#host = {
+      tasks,
+      stepCache: new StepCache(),
+      emitError: (error) => this.#emitError(error),
+      // The program may add its listeners for signals after the worker has started.
+      exitIfBlocked: () => exitIfBlocked ?? (signals && !programHandlesSignals() ? EXIT_IF_BLOCKED_MS : Infinity),
+      // In a queue of this worker that has no free slot, the called job may be waiting for the slot of its caller.
+      mayWaitFor: (queue) => !this.#isClosing && (this.#freeSlots.get(queue) ?? Infinity) > 0,
+      onEnd: (queue) => this.#addFreeSlots(queue, 1),
+    };
     this.#clock = context.nodes.clock;
     this.#grace = grace;
     this.#queuesLeft = queues.size;
@@ -168,6 +179,7 @@ export class Worker {
     for (const queue of queues) {
       const startCells = newStartCells(concurrency);
       this.#startCells.set(queue, startCells);
+      this.#freeSlots.set(queue, concurrency);
       const config = { worker: this.#id, queue, concurrency, consumer, visibility, attempts, startCells };
       this.#thread.outbox.add({ type: "startIntake", config });
     }
@@ -265,11 +277,15 @@ export class Worker {
     void this.close();
   }
 
+  #addFreeSlots(queue: string, count: number): void {
+    this.#freeSlots.set(queue, (this.#freeSlots.get(queue) as number) + count);
+  }
+
   #startAttempt(delivered: EventOf<"job">): void {
     const { id, queue } = delivered;
     const startCells = this.#startCells.get(queue) as StartCells;
-    const emitError = (error: Error) => this.#emitError(error);
-    const attempt = new Attempt(this.context, this.#thread, this.tasks, emitError, this.#exitIfBlocked, startCells, delivered);
+    const attempt = new Attempt(this.context, this.#thread, this.#host, startCells, delivered);
+    this.#addFreeSlots(queue, -1);
     this.#attempts.set(id, attempt);
     this.#thread.leases.set(id, (event) => {
       if (event.type !== "reported") {
@@ -304,7 +320,7 @@ export class Worker {
     const fallback = verdict?.report.route === "nack" ? verdict.report.fallback : DECLINE_REFUSED;
     const report = hasFallenBack ? fallback : verdict?.report;
     const isExcusedByOutage = report?.route === "snooze" && verdict?.error !== undefined;
-    if (isAccepted && (report?.route === "ack" || report?.route === "finish-call")) {
+    if (isAccepted && report && isSuccess(report)) {
       this.#emit("completed", job, verdict?.result);
     } else if (isAccepted && report?.route === "nack") {
       this.#emitFailure(job, verdict?.error);

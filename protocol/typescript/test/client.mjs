@@ -319,7 +319,8 @@ describe("a client", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
     trine.task("fine", { queue: admin.queue }, (job) => job.step("one", () => 1));
     trine.task("broken", { queue: admin.queue }, () => assert.fail("no such customer"));
     trine.task("grows", { queue: admin.queue }, async (job) => {
-      await job.step("load", () => "x".repeat(3_000));
+      // Only short values stay in a node's memory, and count towards this quota.
+      for (let page = 0; page < 15; page++) await job.step(`load ${page}`, () => "x".repeat(200));
       await job.wait("go");
       await job.step("render", () => "x".repeat(3_000));
     });

@@ -116,7 +116,8 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(order.signalTx(connection, "21", "paid"), /unique: key/);
     await assert.rejects(order.signalTx(connection, { unique: "u" }, ""), /needs a name/);
     await assert.rejects(order.signalTx(connection, { unique: "u" }, "a\0"), /zero byte/);
-    await assert.rejects(order.signalTx(connection, { unique: "u" }, "paid", "x".repeat(1 << 16)), { code: "TooLarge" });
+    await order.signalTx({ query: async () => {} }, { unique: "u" }, "paid", "x".repeat((1 << 20) - 2));
+    await assert.rejects(order.signalTx(connection, { unique: "u" }, "paid", "x".repeat(1 << 20)), { code: "TooLarge" });
     const options = '{"signal":{"unique":"u","name":"paid"}}';
     assert.deepEqual(rows, [
       [queue, '{"cents":5}', options],

@@ -106,7 +106,9 @@ describe("permissions", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("are checked before the first job of a worker that starts in an outage", async (t) => {
     const proxy = await recorder(({ route, body }) => {
       if (route !== "access/check") return undefined;
-      return proxy.to("queue/receive")[0]?.isAnswered ? { identity: "late", missing: body.wants, warnings: ["it ends soon"] } : {};
+      return proxy.to("queue/receive")[0]?.isAnswered
+        ? { identity: "late", missing: body.needs.filter((need) => need.startsWith("cache:")), warnings: ["it ends soon"] }
+        : {};
     });
     const { task, work } = fixture(t, { urls: proxy.url });
     task("plain", attemptOf, { keep: undefined });

@@ -137,7 +137,7 @@ export async function standIn(fault) {
 
 /**
  * A proxy that notes each request, passes no upgrades on, and lets a request run on when its client has left, as HAProxy does. `fault` may resolve to a status of the
- * proxy's own, which comes with the body of a node's answer to an unknown path, or to an object as the answer.
+ * proxy's own, which comes with the body of a node's answer to an unknown path, to an object as the answer, or to `{ status, body }`.
  */
 export async function recorder(fault = () => undefined) {
   const seen = [];
@@ -149,12 +149,14 @@ export async function recorder(fault = () => undefined) {
     const noted = { route: asked.url.slice("/v1/".length), bytes: bytes.length, body: JSON.parse(bytes) };
     seen.push(noted);
     const status = await fault(noted);
+    if (status?.body) return answer.writeHead(status.status).end(JSON.stringify(status.body));
     if (status instanceof Object) return answer.end(JSON.stringify(status));
     if (status) return answer.writeHead(status).end('{"detail":"Not Found"}');
     proxy.open.add(noted);
     proxy.mostOpen = Math.max(proxy.mostOpen, proxy.open.size);
     const passed = request(url + asked.url, { method: "POST", agent: false }, (got) => {
       noted.isAnswered = true;
+      noted.answerBytes = Number(got.headers["content-length"]);
       proxy.open.delete(noted);
       got.pipe(answer.writeHead(got.statusCode));
     });

@@ -244,7 +244,7 @@ describe("a step that fails", { concurrency: true, timeout: 3 * PATIENCE_MS }, (
 
   test("is neither repeated nor compensated if only its result is too large", async (t) => {
     const job = await start(fixture(t), (job, step, effects) =>
-      job.step("large", () => "x".repeat(300_000 + effects.push("large"))).catch(() => step("undo")),
+      job.step("large", () => "x".repeat((1 << 20) + effects.push("large"))).catch(() => step("undo")),
     );
     await assert.rejects(job.result(), /TooLarge/);
     await job.runNow();
@@ -319,7 +319,7 @@ describe("a job that waits", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     const proxy = await recorder(({ route }) => route === "queue/resume-steps" && history);
     const job = await start(fixture(t, { urls: proxy.url }), (_, step) => step("more"));
     await job.isDelayed();
-    history = { key: "", steps: Array.from({ length: 1_000 }, (_, n) => ({ kind: "run", name: `${n}`, state: "done" })) };
+    history = { key: "", steps: Array.from({ length: 10_000 }, (_, n) => ({ kind: "run", name: `${n}`, state: "done" })) };
     await job.runNow();
     await assert.rejects(job.result(), /go on in a new job/);
     assert.equal(job.effects(), "");

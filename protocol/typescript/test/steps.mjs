@@ -47,7 +47,7 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
   test("counts a step's failure beside a sleep, and rejects a step that cannot be stored", async (t) => {
     const { task, work } = fixture(t);
     const both = task("both", (job) => job.all([() => job.sleep("day", DAY_MS), () => job.step("bad", () => assert.fail("down"))]));
-    const large = task("large", (job) => job.step("large", () => "x".repeat(300_000)).catch(() => "swallowed"));
+    const large = task("large", (job) => job.step("large", () => "x".repeat(1 << 20)).catch(() => "swallowed"));
     const odd = task("odd", (job) => job.step("odd", () => new Map()).catch(() => "swallowed"));
     work();
     await assert.rejects(odd.result(await odd.send(), WAIT), /which JSON does not have/);
@@ -92,6 +92,17 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     }
     assert.deepEqual(ran, []);
     await trine.withLock(queue, () => {}, { wait: PATIENCE_MS });
+  });
+
+  test("refuses the first question about a patch in a branch", async (t) => {
+    const { task, work } = fixture(t);
+    const flow = task("flow", async (job) => {
+      if (job.data) await job.patched("tax");
+      return job.all([() => job.patched("tax")]);
+    });
+    work();
+    await assert.rejects(flow.result(await flow.send(false, ONCE), WAIT), /ask job.patched\('tax'\) before the branches begin/);
+    assert.deepEqual(await flow.result(await flow.send(true, ONCE), WAIT), [true]);
   });
 
   test("refuses a wait in a combinator of promises", async (t) => {
@@ -147,7 +158,7 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
 
   test("stores the steps that run before it fails or is rejected", async (t) => {
     const { trine, queue, task, work } = fixture(t);
-    const bad = { throws: () => assert.fail("down"), large: () => "x".repeat(300_000) };
+    const bad = { throws: () => assert.fail("down"), large: () => "x".repeat(1 << 20) };
     const flow = task("flow", (job) =>
       Promise.all([job.step("slow", () => stepIsStored(trine, job, "bad")), job.step("bad", bad[job.data])]),
     );
