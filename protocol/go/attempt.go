@@ -17,6 +17,7 @@ import (
 	"runtime/debug"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"trine.example/trine/internal/wire"
@@ -33,6 +34,15 @@ type attempt struct {
 	handler handler
 	lease   *lease
 	steps   steps
+	// root is the handler's own flow.
+	root   branch
+	events eventBuffer
+	// progressSaves numbers the calls of SaveProgress.
+	progressSaves atomic.Int64
+	// hasLoadedProgress makes bookmarks of those calls.
+	hasLoadedProgress atomic.Bool
+	// hasWaitedForCall is set once a call has got its outcome without ending the run.
+	hasWaitedForCall atomic.Bool
 	// ctx is the context of the handler, which interrupt ends.
 	ctx       context.Context
 	interrupt context.CancelCauseFunc
@@ -62,9 +72,10 @@ func (in *intake) work(d delivery, asked instant) {
 		in.suspects.beginReport(a)
 	}
 	err := ended.err
-	if keep := max(a.handler.keep, fromMs(d.KeepMs)); err == nil && keep > 0 {
-		err = a.setResult(ended.result, keep)
+	if err == nil && a.resultHome() != homeNone {
+		err = a.setResult(ended.result)
 	}
+	a.keepSteps(err)
 	if err == nil && a.fitsBatch() {
 		// The batch takes over the slot and the count of busy.
 		in.succeeded <- a
@@ -88,15 +99,22 @@ func (in *intake) work(d delivery, asked instant) {
 	in.releaseSlots(1)
 }
 
+// keepSteps keeps the steps that this run has read, if its error lets the job come back. It has to precede the report,
+// after which the next run may begin at once.
+func (a *attempt) keepSteps(err error) {
+	if err != nil && !isRejection(err) {
+		a.in.stepCache.keep(a.steps.resumed.Load())
+	}
+}
+
 // fitsBatch tells whether a batch may acknowledge this job, which has succeeded.
 func (a *attempt) fitsBatch() bool {
 	if a.result == nil {
 		return true
 	}
-	// The result of a called job has a route of its own.
-	_, isCalled := a.Headers[callerHeader]
 	isSmall := len(a.result.Value) <= batchResultBytesMax/min(a.in.concurrency(), batchMax)
-	return isSmall && !isCalled && a.in.unstored.Load() == 0
+	// The result of a called job has a route of its own.
+	return isSmall && a.resultHome() != homeCall && a.in.unstored.Load() == 0
 }
 
 // growStack gives a new goroutine the 8 KiB of stack that decoding JSON needs. Growing is cheap while the stack is
@@ -121,7 +139,7 @@ func (in *intake) newAttempt(d delivery, asked instant) *attempt {
 	extend := wire.QueueExtend{QueueReceipt: job.delivery(), VisibilityMs: d.VisibilityMs}
 	lease := in.client.keepLease(in.reporting, asked, fromMs(d.VisibilityMs), extend)
 	a := &attempt{delivery: d, in: in, job: job, lease: lease}
-	job.steps = &a.steps
+	job.attempt, a.root.attempt, a.events.attempt = a, a, a
 	return a
 }
 
@@ -179,10 +197,13 @@ func (a *attempt) run() outcome {
 
 	a.ctx = ctx
 	ended := a.awaitHandler(leaseContext{ctx, a.lease}, body)
-	ended.err = a.finalError(ctx, ended.err)
+	ended.err = a.finishEvents(a.finalError(ctx, ended.err))
 	if isTimeout := errors.Is(ended.err, ErrTimeout) && !isRejection(ended.err); isTimeout {
-		// The handler may have spent its time waiting for the cluster, or for one of its groups.
-		if a.hasMetOutage() || (a.handler.timeout > 0 && a.in.elections.wasGroupAway(a.in.reporting, began)) {
+		if a.hasWaitedForCall.Load() {
+			// The code after that call has had only a part of the timeout. The next run replays the call, and has it all.
+			ended.err = Snooze(0)
+		} else if a.hasMetOutage() || (a.handler.timeout > 0 && a.in.elections.wasGroupAway(a.in.reporting, began)) {
+			// The handler may have spent its time waiting for the cluster, or for one of its groups.
 			ended.err = outageError{ended.err}
 		}
 	}
@@ -216,9 +237,7 @@ func (a *attempt) checkStart() error {
 
 // checkPermissions declines a job whose result could not be stored.
 func (a *attempt) checkPermissions() error {
-	// The result of a called job goes to its caller's steps, and not to the cache.
-	_, isCalled := a.Headers[callerHeader]
-	if isKept := a.handler.keep > 0 || a.KeepMs > 0; isCalled || !isKept {
+	if a.resultHome() != homeCache {
 		// A worker that has started during an outage may not have had its first check.
 		a.in.permissions.require(permissionToTake(a.job.Queue))
 		return nil
@@ -276,11 +295,10 @@ func (a *attempt) callHandler(ctx context.Context, body envelope) outcome {
 		result, err = run(ctx, a.job)
 		return err
 	}
-	root := &branch{attempt: a, isRoot: true}
 	err := a.withMiddleware(ctx, func(ctx context.Context) error {
-		err := root.run(ctx, handle)
+		err := a.root.run(ctx, handle)
 		// The handler has only got ErrSuspended, but to the middleware this is a failed attempt like any other.
-		if retries := haltsOf(root.halts, haltRetry); len(retries) > 0 {
+		if retries := haltsOf(a.root.halts, haltRetry); len(retries) > 0 {
 			return retries[0].err
 		}
 		return err

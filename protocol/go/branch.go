@@ -34,8 +34,9 @@ type branch struct {
 	attempt *attempt
 	// goroutine is the id of the goroutine that runs the branch.
 	goroutine string
-	// isRoot is set for the handler's own flow.
-	isRoot bool
+	// parent is nil for the handler's own flow.
+	parent   *branch
+	position position
 	// interrupt ends the context of the branch.
 	interrupt context.CancelCauseFunc
 	isInStep  bool
@@ -45,11 +46,11 @@ type branch struct {
 	halts []halt
 	// refusals counts how often it has asked for each step after it had to stop.
 	refusals map[string]int
-	// failures has the steps whose errors the branch has got.
+	// failures has the steps whose errors the branch has got, until those are final.
 	failures map[stepID]bool
 	// unanswered has the failed functions after which the branch has not taken another step yet: see step_replay.go.
 	unanswered map[stepID]bool
-	// abandonments has the waits that the branch has left behind, because All has failed.
+	// abandonments has the waits that the branch has left behind, because All has failed, until that is stored.
 	abandonments map[abandonment]bool
 	// used has the steps that the branch has taken, and agesMs the ages of their outcomes. Both include the branches
 	// that it has joined.
@@ -84,6 +85,8 @@ type stepRetry struct {
 }
 
 func (r stepRetry) Error() string { return fmt.Sprint(r.cause) }
+
+func (b *branch) isRoot() bool { return b.parent == nil }
 
 func (b *branch) isHalted() bool { return len(b.halts) > 0 }
 
@@ -181,7 +184,7 @@ func (a *attempt) refuseForeignStep(what string, err error) {
 // attempt: All and First collect the halts of the other branches.
 func (b *branch) halt(halts ...halt) error {
 	b.halts = halts
-	if b.isRoot {
+	if b.isRoot() {
 		b.attempt.steps.decide(b.verdictOfHalts())
 		b.attempt.interrupt(ErrSuspended)
 	}
@@ -220,7 +223,7 @@ func (b *branch) failAttempt(err error) error {
 		verdict = Reject(err)
 	}
 	b.attempt.steps.decide(verdict)
-	if b.isRoot {
+	if b.isRoot() {
 		b.attempt.interrupt(err)
 	}
 	b.interrupt(err)

@@ -40,9 +40,9 @@ type Config struct {
 	// Timeout is how long a call that does not wait goes on trying, by default 30 s. Keep the time below the
 	// deduplication window of the queues, which keeps a repeated send from doubling a job.
 	//
-	// Result, Changed, Lock, the worker, and a watch that has begun ignore Timeout, and keep retrying through an outage
-	// until their context is done. They log a warning once they have failed for 4 seconds. If the context ends during a
-	// long poll, the call returns the context's error.
+	// Result, Events, Changed, Lock, the worker, and a watch that has begun ignore Timeout, and keep retrying through an
+	// outage until their context is done. They log a warning once they have failed for 4 seconds. If the context ends
+	// during a long poll, the call returns the context's error.
 	Timeout time.Duration
 	// NearBytes is the most memory for the copies of [Client.Near], by default 64 MiB. With -1, it keeps none.
 	NearBytes int

@@ -145,7 +145,10 @@ func TestASlowSendIsOverlappedOnlyInAFreeSlot(t *testing.T) {
 	})
 	f.clock.advance(overlapTimeMax)
 	next(f.bench, f.arrived)
-	f.staysInClient(f.send("busy", ""))
+	// All timers have just fired, so a short deadline could pass before this send reaches the line.
+	f.begin(f.send("busy", ""))
+	f.until("the send is in line", func() bool { return f.sendsInLine() == 1 })
+	f.equal(len(f.arrived), 0)
 	close(f.pass)
 	f.calls.Wait()
 	f.equal(f.newWork.sends.held, 0)

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -65,21 +66,31 @@ type intake struct {
 	declineWarning throttle
 }
 
-// startIntake starts the two loops that serve a queue.
-func (r *workerRun) startIntake(queue string, slots int) {
-	in := &intake{
-		workerRun: r,
-		queue:     queue,
-		freeSlots: make(chan struct{}, slots),
-		succeeded: make(chan *attempt, slots),
+// startIntakes starts the two loops that serve each queue.
+func (r *workerRun) startIntakes(slotsByQueue map[string]int) {
+	r.intakes = map[string]*intake{}
+	for queue, slots := range slotsByQueue {
+		r.intakes[queue] = &intake{
+			workerRun: r,
+			queue:     queue,
+			freeSlots: make(chan struct{}, slots),
+			succeeded: make(chan *attempt, slots),
+		}
 	}
-	in.releaseSlots(slots)
-	r.busy.Add(1)
-	go in.pollLoop()
-	go in.ackLoop()
+	for _, in := range r.intakes {
+		in.releaseSlots(in.concurrency())
+		r.busy.Add(1)
+		go in.pollLoop()
+		go in.ackLoop()
+	}
 }
 
 func (in *intake) concurrency() int { return cap(in.freeSlots) }
+
+// hasFreeSlot tells whether another job could start soon. A slot that waits in a request for jobs counts as free.
+func (in *intake) hasFreeSlot() bool {
+	return in.running.Load()+in.stuck.Load() < int64(in.concurrency())
+}
 
 // acquireSlots waits for a free slot, and then takes as many as one request can fill. It returns 0 if the worker stops
 // first.
@@ -255,45 +266,74 @@ func (in *intake) collectBatch(first *attempt) []*attempt {
 
 // ackAndReceive acknowledges jobs, and fills their slots with new ones unless the worker stops.
 func (in *intake) ackAndReceive(jobs []*attempt) {
-	// The answer has the jobs with a result last.
-	var plain, withResult []*attempt
-	receipts := make([]string, 0, len(jobs))
-	var finished []wire.FinishedJob
-	for _, job := range jobs {
-		if job.result == nil {
-			plain, receipts = append(plain, job), append(receipts, job.Receipt)
-		} else {
-			withResult = append(withResult, job)
-			finished = append(finished, wire.FinishedJob{Receipt: job.Receipt, Result: *job.result})
-		}
-	}
-	batch := call{once: true}
-	holdsBackFrom := in.holdsBackFrom()
-	if in.taking.Err() == nil {
-		batch.request = wire.QueueAckAndReceive{
-			Queue:         in.queue,
-			Receipts:      receipts,
-			WithResults:   finished,
-			CountMax:      len(jobs),
-			HoldsBackFrom: holdsBackFrom,
-			Consumer:      consumerName(),
-			VisibilityMs:  ms(in.config.Visibility),
-		}
-	} else if len(receipts) > 0 {
-		batch.request = wire.QueueAckBatch{Queue: in.queue, Receipts: receipts}
-	}
-
-	var answer batchAnswer
-	asked := in.client.clock.now()
-	if batch.request != nil && in.client.do(in.reporting, batch, &answer) != nil {
-		// Drop whatever was decoded of an answer that did not fit.
-		answer = batchAnswer{}
-	}
-
 	// The worker must not look idle before the next jobs have started, and those must see what is unstored.
 	in.busy.Add(1)
 	defer in.busy.Done()
-	for i, job := range append(plain, withResult...) {
+	var plain, withResult, items []*attempt
+	for _, job := range jobs {
+		switch {
+		case job.result == nil:
+			plain = append(plain, job)
+		case job.resultHome() == homeMap:
+			items = append(items, job)
+		default:
+			withResult = append(withResult, job)
+		}
+	}
+	// The results for maps need a request of their own. It goes beside the other, so that the two can share a disk sync.
+	var finishing sync.WaitGroup
+	if len(items) > 0 {
+		finishing.Add(1)
+		go func() {
+			defer finishing.Done()
+			in.settle(finishItems(in.queue, items...), items)
+		}()
+	}
+	holdsBackFrom := in.holdsBackFrom()
+	asked := in.client.clock.now()
+	// The answer has the jobs with a result last.
+	next := in.settle(in.ackRequest(plain, withResult, len(jobs), holdsBackFrom), append(plain, withResult...))
+	finishing.Wait()
+	in.startJobs(next, asked, len(jobs), holdsBackFrom > 0)
+}
+
+// ackRequest returns the request that acknowledges jobs and fills so many slots. If the worker stops, that takes no jobs
+// and has no results, and may be nil.
+func (in *intake) ackRequest(plain, withResult []*attempt, slots int, holdsBackFrom int64) wire.Request {
+	receipts := make([]string, len(plain))
+	for i, job := range plain {
+		receipts[i] = job.Receipt
+	}
+	if in.taking.Err() != nil {
+		if len(receipts) == 0 {
+			return nil
+		}
+		return wire.QueueAckBatch{Queue: in.queue, Receipts: receipts}
+	}
+	var finished []wire.FinishedJob
+	for _, job := range withResult {
+		finished = append(finished, wire.FinishedJob{Receipt: job.Receipt, Result: *job.result})
+	}
+	return wire.QueueAckAndReceive{
+		Queue:         in.queue,
+		Receipts:      receipts,
+		WithResults:   finished,
+		CountMax:      slots,
+		HoldsBackFrom: holdsBackFrom,
+		Consumer:      consumerName(),
+		VisibilityMs:  ms(in.config.Visibility),
+	}
+}
+
+// settle sends a batch once, unless it is nil, and returns the new jobs of its answer. Each job that the answer does not
+// confirm goes on alone.
+func (in *intake) settle(request wire.Request, jobs []*attempt) []delivery {
+	var answer batchAnswer
+	if request != nil && in.client.do(in.reporting, call{request: request, once: true}, &answer) != nil {
+		// Drop whatever was decoded of an answer that did not fit.
+		answer = batchAnswer{}
+	}
+	for i, job := range jobs {
 		if i < len(answer.Results) && answer.Results[i].Error == nil {
 			job.end()
 		} else {
@@ -307,7 +347,7 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 			break
 		}
 	}
-	in.startJobs(answer.Messages, asked, len(jobs), holdsBackFrom > 0)
+	return answer.Messages
 }
 
 // ackAlone takes over from a batch, which is sent only once. A request of the job's own is repeated through any outage.

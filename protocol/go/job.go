@@ -91,8 +91,25 @@ func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, err
 	return status, err
 }
 
+// withID looks up a job that is named by its unique key. method names the caller in an error.
+func (c *Client) withID(ctx context.Context, ref JobRef, method string) (JobRef, error) {
+	if ref.ID != 0 {
+		return ref, nil
+	}
+	if ref.Unique == "" {
+		return ref, invalid("%s needs the ID or the unique key of a job", method)
+	}
+	status, err := c.Status(ctx, ref)
+	if err == nil && status.ID == 0 {
+		err = &Error{Code: ErrNoSuchJob, Detail: status.Summary, Outcome: Refused}
+	}
+	return status.JobRef, err
+}
+
 // Cancel removes a job in any state, also one that has moved to another queue, and returns [ErrNoSuchJob] if the job
 // is gone. The context of a running job ends within about 2 s.
+//
+// The cluster also cancels the jobs of its [Task.Call] and [Task.Map], and theirs, except for [SendOpts.Detached].
 func (c *Client) Cancel(ctx context.Context, job Ref) error {
 	ref := job.ref()
 	// A cancel by the unique key is not repeated: the first try may have freed the key, and a new job may hold it by now.
@@ -141,13 +158,13 @@ type JobInfo struct {
 
 	client  *Client
 	receipt string
-	steps   *steps
+	attempt *attempt
 }
 
 // IsLastAttempt tells whether the job is dead if this attempt fails.
 func (j *JobInfo) IsLastAttempt() bool {
-	if j != nil && j.steps != nil {
-		return j.steps.isLastAttempt(j.beganAsLastAttempt())
+	if j != nil && j.attempt != nil {
+		return j.attempt.steps.isLastAttempt(j.beganAsLastAttempt())
 	}
 	return j.beganAsLastAttempt()
 }
@@ -170,29 +187,4 @@ func (j *JobInfo) delivery() wire.QueueReceipt {
 
 func (j *JobInfo) condition() (*wire.LockToken, *wire.QueueReceipt) {
 	return nil, present(j.delivery())
-}
-
-// SaveProgress stores a value for [Status.Progress] and for later attempts, unless the job is lost.
-func (j *JobInfo) SaveProgress(ctx context.Context, progress any) error {
-	if err := j.checkWorker("SaveProgress"); err != nil {
-		return err
-	}
-	text, err := encode(progress)
-	if err != nil {
-		return err
-	}
-	request := wire.QueueProgress{QueueReceipt: j.delivery(), Progress: text}
-	return j.client.do(ctx, call{request: request}, nil)
-}
-
-// LoadProgress reads the value that any attempt has saved last into a pointer. Without one, nothing changes.
-func (j *JobInfo) LoadProgress(ctx context.Context, progress any) error {
-	if err := j.checkWorker("LoadProgress"); err != nil {
-		return err
-	}
-	status, err := j.client.Status(ctx, j)
-	if err != nil || status.Progress == nil {
-		return err
-	}
-	return decodeInto(status.Progress, progress, ignoreUnknownFields)
 }

@@ -31,7 +31,7 @@ const (
 	dedupIDBytesMax = 128
 
 	signalNameBytesMax  = 128
-	signalValueBytesMax = 64 << 10
+	signalValueBytesMax = 1 << 20
 )
 
 // A Tx is a transaction in Postgres, such as a [*sql.Tx]. For other drivers, such as pgx, see [TxOf].

@@ -112,7 +112,7 @@ func TestASignalFollowsItsJobThroughTheOutbox(t *testing.T) {
 	b.ok(task.SendTx(b.ctx, b.Client, tx, "tea", &SendOpts{Unique: order.Unique}))
 	b.is(b.SignalTx(b.ctx, tx, JobRef{Queue: b.name, ID: 7}, "paid", 1), ErrInvalidArgument)
 	b.is(b.SignalTx(b.ctx, tx, order, "\x00", 1), ErrInvalidArgument)
-	b.is(b.SignalTx(b.ctx, tx, order, "paid", strings.Repeat("x", 1<<16)), ErrTooLarge)
+	b.is(b.SignalTx(b.ctx, tx, order, "paid", strings.Repeat("x", 1<<20)), ErrTooLarge)
 	b.ok(b.SignalTx(b.ctx, tx, order, "paid", 450))
 	b.ok(errorOf(execute(b.ctx, "COMMIT")))
 	b.equal(next(b, paid), 450)

@@ -18,10 +18,12 @@ import (
 
 // fork runs each function as a branch until it has returned. It also returns the halts of all.
 func (b *branch) fork(ctx context.Context, functions []func(context.Context) error) (children []*branch, halts []halt, err error) {
+	b.forgetDecided()
 	var running sync.WaitGroup
 	for _, fn := range functions {
-		child := &branch{attempt: b.attempt, failures: maps.Clone(b.failures), abandonments: maps.Clone(b.abandonments)}
+		child := &branch{attempt: b.attempt, parent: b, failures: maps.Clone(b.failures), abandonments: maps.Clone(b.abandonments)}
 		child.locks = b.heldLocks()
+		child.position.after = b.position.name()
 		// This error stays if the function ends its goroutine and never returns.
 		child.err = errGoexit
 		children = append(children, child)
@@ -32,6 +34,12 @@ func (b *branch) fork(ctx context.Context, functions []func(context.Context) err
 		}()
 	}
 	running.Wait()
+	for _, child := range children {
+		b.position.adoptHeld(&child.position)
+	}
+	if history := b.attempt.steps.history; b.isRoot() && history != nil {
+		history.remaining.skipLosers()
+	}
 	if err := cmp.Or(b.attempt.steps.currentVerdict(), b.interruption(ctx)); err != nil {
 		return nil, nil, b.failAttempt(err)
 	}
@@ -106,6 +114,10 @@ func All(ctx context.Context, functions ...func(context.Context) error) error {
 		return err
 	}
 	parent.join(children...)
+	forkedAt := parent.position.name()
+	for _, child := range children {
+		parent.position.join(&child.position, forkedAt)
+	}
 	var errs []error
 	for _, child := range children {
 		// Whatever a branch returns after its halt is no failure.
@@ -146,6 +158,7 @@ func First[T any](ctx context.Context, name string, branches ...Branch[T]) (labe
 	}
 	if stored := parent.attempt.steps.history.find(id); stored.hasOutcome() {
 		// An earlier run has chosen the winner, so only that one runs.
+		parent.attempt.steps.history.remaining.noteChoice(stored)
 		decided, _ := decode[string](stored.Value.bytes, "the label")
 		branches = slices.DeleteFunc(slices.Clone(branches), func(branch Branch[T]) bool { return branch.Label != decided })
 		if len(branches) == 0 {

@@ -2,9 +2,9 @@ package trine
 
 // This file asks the cluster which permissions a worker lacks, so that no job does its work and then dies for one.
 //
-// A need is a permission without which some jobs have to wait. A want is one that the worker can do without. Both are
-// lines of the access file. If a check fails, the worker goes on with what it knew before.
-// No job starts before a check, so the check includes the feature level (level.go).
+// A need is a permission without which some jobs have to wait, written as a line of the access file. If a check fails,
+// the worker goes on with what it knew before. No job starts before a check, so the check includes the feature level
+// (level.go).
 
 import (
 	"context"
@@ -38,7 +38,7 @@ var (
 
 func permissionToTake(queue string) string { return "queue:take " + queue }
 
-// permissionToStore covers the results, progress and tracebacks of a queue, or of one partition.
+// permissionToStore covers the results of a queue, or of one partition.
 func permissionToStore(queue string, partition *int) string {
 	number := "0"
 	if match := partitionOfQueue.FindStringSubmatch(queue); match != nil {
@@ -66,7 +66,6 @@ type accessAnswer struct {
 type permissions struct {
 	run          *workerRun
 	needsOfTasks [][]string
-	wants        []string
 	// wake starts the next check at once.
 	wake chan struct{}
 	// queues are those of the worker, and hasLevel is set once checkLevel has passed. Only loop uses them.
@@ -90,7 +89,6 @@ func newPermissions(run *workerRun, queues map[string]int) *permissions {
 	p.queues = slices.Sorted(maps.Keys(queues))
 	for _, queue := range p.queues {
 		take, write := permissionToTake(queue), permissionToStore(queue, nil)
-		p.wants = append(p.wants, write)
 		hasTask := false
 		for _, h := range run.handlers {
 			if h.queue != queue {
@@ -202,7 +200,7 @@ func (p *permissions) check() {
 	p.nextCheck = make(chan struct{})
 	p.mutex.Unlock()
 
-	answer, err := p.ask(needs, p.wants)
+	answer, err := p.ask(needs)
 	if err != nil && !hasOutcome(err, Refused) {
 		return
 	}
@@ -223,13 +221,12 @@ func (p *permissions) check() {
 }
 
 // ask splits lists that are too long for one request.
-func (p *permissions) ask(needs, wants []string) (accessAnswer, error) {
+func (p *permissions) ask(needs []string) (accessAnswer, error) {
 	ctx, cancel := context.WithTimeout(p.run.taking, checkTime)
 	defer cancel()
 	var whole accessAnswer
-	for len(needs)+len(wants) > 0 {
-		request := wire.AccessCheck{Needs: needs[:min(len(needs), batchMax)], Wants: wants[:min(len(wants), batchMax)]}
-		needs, wants = needs[len(request.Needs):], wants[len(request.Wants):]
+	for batch := range slices.Chunk(needs, batchMax) {
+		request := wire.AccessCheck{Needs: batch}
 		var part accessAnswer
 		if err := p.run.client.do(ctx, call{request: request, retryForever: true}, &part); err != nil {
 			return accessAnswer{}, err
@@ -264,19 +261,15 @@ func (p *permissions) adviceLocked(identity string) string {
 	for _, line := range p.missing {
 		// One line covers the other partitions too.
 		lines[strconv.Quote(partitionOfLine.ReplaceAllString(line, "#*"))] = true
-		_, isNeed := p.needs[line]
-		effects[effectOfMissing(line, isNeed)] = true
+		effects[effectOfMissing(line)] = true
 	}
 	return fmt.Sprintf("missing permissions: add to 'may' of [identity.%s]: %s (until then, %s)", identity,
 		strings.Join(slices.Sorted(maps.Keys(lines)), ", "), strings.Join(slices.Sorted(maps.Keys(effects)), "; "))
 }
 
-func effectOfMissing(line string, isNeed bool) string {
-	switch {
-	case strings.HasPrefix(line, "queue:take"):
+func effectOfMissing(line string) string {
+	if strings.HasPrefix(line, "queue:take") {
 		return "the jobs of those queues wait"
-	case isNeed:
-		return "jobs whose result is to be stored wait"
 	}
-	return "progress and tracebacks are not stored"
+	return "jobs whose result is to be stored wait"
 }

@@ -173,19 +173,9 @@ func (q Queue) RetryFailed(ctx context.Context, opts *FailedOpts) (int, error) {
 
 // Retry gives fresh attempts to one dead job, and returns [ErrNoSuchJob] if there is no such job to retry.
 func (c *Client) Retry(ctx context.Context, job Ref) error {
-	ref := job.ref()
-	if ref.ID == 0 {
-		if ref.Unique == "" {
-			return invalid("Retry needs the ID or the unique key of a job")
-		}
-		status, err := c.Status(ctx, ref)
-		if err != nil {
-			return err
-		}
-		if status.ID == 0 {
-			return &Error{Code: ErrNoSuchJob, Detail: status.Summary, Outcome: Refused}
-		}
-		ref = status.JobRef
+	ref, err := c.withID(ctx, job.ref(), "Retry")
+	if err != nil {
+		return err
 	}
 	queue := ref.Queue
 	if ref.Partition != nil {

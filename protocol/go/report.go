@@ -17,6 +17,8 @@ import (
 const (
 	// callerHeader marks a job that a step has called.
 	callerHeader = "trine-caller"
+	// itemHeader marks a job of a map, which also has callerHeader.
+	itemHeader = "trine-item"
 	// textBytesMax keeps the report of a failure below the size of a request. The node cuts the texts further.
 	textBytesMax = 64 << 10
 	// shortTextBytesMax is for a proxy that refuses even that.
@@ -30,15 +32,47 @@ const (
 // errUnstored marks a job that has done its work, so that its caller compensates nothing.
 var errUnstored = errors.New("the result cannot be stored")
 
+// A resultHome is where the worker sends the result of a job.
+type resultHome int
+
+const (
+	homeNone  resultHome = iota // Nobody wants it.
+	homeCache                   // It is kept for a time. A map gets it from there too.
+	homeCall                    // It goes only to the step of the caller.
+	homeMap                     // It goes only to the map.
+)
+
+func (a *attempt) resultHome() resultHome {
+	_, isCalled := a.Headers[callerHeader]
+	_, isItem := a.Headers[itemHeader]
+	switch {
+	case isCalled && !isItem:
+		return homeCall
+	case isCalled && a.handler.keep == 0:
+		return homeMap
+	case a.handler.keep > 0 || a.KeepMs > 0:
+		return homeCache
+	}
+	return homeNone
+}
+
 // setResult encodes the job's result. It rejects a result that has no JSON.
-func (a *attempt) setResult(result any, keep time.Duration) (err error) {
+func (a *attempt) setResult(result any) (err error) {
 	// The result's own MarshalJSON may panic.
 	defer catch(&err)
 	text, err := encode(result)
 	if err != nil {
 		return unstored(err)
 	}
-	a.result = &wire.JobResult{Value: text, KeepMs: ms(keep)}
+	// A map takes a plain acknowledgement for null, which saves a request.
+	if a.resultHome() == homeMap && string(text) == "null" {
+		return nil
+	}
+	a.result = &wire.JobResult{Value: text, KeepMs: ms(a.handler.keep)}
+	// A map copies the result at once, but a join reads it from the cache later.
+	if _, isCalled := a.Headers[callerHeader]; !isCalled {
+		a.result.KeepMs = max(a.result.KeepMs, a.KeepMs)
+	}
 	return nil
 }
 
@@ -57,12 +91,28 @@ func (a *attempt) ack() {
 	a.fail(unstored(refusal))
 }
 
-// reportSuccess keeps the result of a called job out of the cache.
 func (a *attempt) reportSuccess() error {
-	if _, isCalled := a.Headers[callerHeader]; isCalled && a.result != nil {
+	switch home := a.resultHome(); {
+	case a.result == nil || home == homeCache:
+		return a.report(wire.QueueAck{QueueReceipt: a.job.delivery(), Result: a.result})
+	case home == homeCall:
 		return a.report(wire.QueueFinishCall{QueueReceipt: a.job.delivery(), Result: a.result.Value})
 	}
-	return a.report(wire.QueueAck{QueueReceipt: a.job.delivery(), Result: a.result})
+	var answer batchAnswer
+	refusal := a.reportWithAnswer(finishItems(a.job.Queue, a), &answer)
+	if refusal == nil && len(answer.Results) > 0 && answer.Results[0].Error != nil {
+		return a.refusalOf(answer.Results[0].Error.normalized())
+	}
+	return refusal
+}
+
+// finishItems returns the request that ends these jobs, and gives their results to their maps.
+func finishItems(queue string, jobs ...*attempt) wire.QueueFinishItems {
+	request := wire.QueueFinishItems{Queue: queue, Items: make([]wire.FinishedItem, len(jobs))}
+	for i, job := range jobs {
+		request.Items[i] = wire.FinishedItem{Receipt: job.Receipt, Result: job.result.Value}
+	}
+	return request
 }
 
 // declineSnooze delays a job whose decline is refused. It is the delay of a first decline.
@@ -136,16 +186,20 @@ func (a *attempt) nack(err error, nack wire.QueueNack) {
 	reason := fmt.Sprint(err)
 	nack.Reason = present(truncate(reason, textBytesMax))
 	nack.Traceback = present(truncate(a.traceback(err), textBytesMax))
-	refusal := a.report(nack)
+	var answer struct{ State State }
+	refusal := a.reportWithAnswer(nack, &answer)
 	if errors.Is(refusal, ErrTooLarge) {
 		nack.Reason = present(truncate(reason, shortTextBytesMax))
 		nack.Traceback = present(truncate(a.traceback(err), shortTextBytesMax))
-		refusal = a.report(nack)
+		refusal = a.reportWithAnswer(nack, &answer)
 	}
 	if refusal != nil {
 		// The node refuses a setting of the task. Without those, the job still comes to an end, with its reason.
 		nack.Defaults = &wire.RetryDefaults{}
-		_ = a.report(nack)
+		_ = a.reportWithAnswer(nack, &answer)
+	}
+	if answer.State == StateDead {
+		a.in.stepCache.take(a.job.key())
 	}
 }
 
@@ -178,7 +232,11 @@ func (a *attempt) reportWithAnswer(request wire.Request, answer any) error {
 		retryForever: true,
 		overlapAfter: a.lease.renewal.overlapAfter,
 	}
-	err := a.in.client.do(a.in.reporting, report, answer)
+	return a.refusalOf(a.in.client.do(a.in.reporting, report, answer))
+}
+
+// refusalOf returns the error of a report if that concerns its content, so that another report may work.
+func (a *attempt) refusalOf(err error) error {
 	if err == nil {
 		return nil
 	}

@@ -14,7 +14,8 @@ var newRoutes = []string{
 func concernsLease(route string) bool {
 	switch route {
 	case "lock/acquire", "lock/renew", "lock/hold-at-least", "lock/release",
-		"queue/extend", "queue/ack", "queue/ack-batch", "queue/nack", "queue/snooze", "queue/decline", "queue/finish-call":
+		"queue/extend", "queue/ack", "queue/ack-batch", "queue/nack", "queue/snooze", "queue/decline",
+		"queue/finish-call", "queue/finish-items":
 		return true
 	}
 	return false
@@ -43,6 +44,8 @@ var routes = map[string]struct {
 	"queue/extend":          {"id", true},
 	"queue/snooze":          {"id", true},
 	"queue/progress":        {"id", false},
+	"queue/emit":            {"offset", true},
+	"queue/events":          {"ended", true},
 	"queue/state":           {"state", true},
 	"queue/result":          {"state", true},
 	"queue/ended":           {"ids", true},
@@ -53,6 +56,8 @@ var routes = map[string]struct {
 	"queue/handle-step":     {"handled", true},
 	"queue/ignore-steps":    {"id", false},
 	"queue/finish-call":     {"id", true},
+	"queue/map":             {"step", true},
+	"queue/finish-items":    {"results", true},
 	"queue/signal":          {"late", true},
 	"queue/show":            {"ready", true},
 	"queue/set-flow":        {"before", false},

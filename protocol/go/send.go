@@ -32,10 +32,10 @@ func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts)
 }
 
 func (c *Client) sendJoined(ctx context.Context, request wire.QueueSend) (Sent, error) {
-	message := inBatch(request)
 	// A batch may be written after this call has returned, when the map is the caller's again.
-	message.Headers = c.addTrace(ctx, maps.Clone(message.Headers))
-	m := c.sends.enter(ctx, request.Queue, &message, messageBytes(&message))
+	request.Headers = c.addTrace(ctx, maps.Clone(request.Headers))
+	message := inBatch(request)
+	m := c.sends.enter(ctx, request.Queue, &message, jobBytes(&message))
 	defer m.end()
 	served, earlier, err := m.await(ctx)
 	switch {
@@ -44,12 +44,10 @@ func (c *Client) sendJoined(ctx context.Context, request wire.QueueSend) (Sent, 
 	case served != nil:
 		return asSentBy(&request, served.Sent), nil
 	case m.isSent:
-		request.Headers = message.Headers
 		return c.sendAlone(ctx, request, m.batch.ids.at(m.position), earlier)
 	}
 	ids := c.dedup.begin(request.Queue, 1)
 	defer ids.end()
-	request.Headers = message.Headers
 	return c.sendAlone(ctx, request, ids.at(0), earlier)
 }
 
@@ -144,7 +142,7 @@ func (c *Client) sendFirstBatch(ctx context.Context, requests []wire.QueueSend, 
 	bytes := batchOwnBytes(queue)
 	for _, request := range requests[:cap(messages)] {
 		message := inBatch(request)
-		if bytes += messageBytes(&message); bytes > batchBytesMax && len(messages) > 0 {
+		if bytes += jobBytes(&message); bytes > batchBytesMax && len(messages) > 0 {
 			break
 		}
 		messages = append(messages, message)
@@ -185,10 +183,15 @@ func inBatch(request wire.QueueSend) wire.BatchJob {
 	return wire.BatchJob{Message: request.Message, KeepMs: request.KeepMs, Unique: request.Unique}
 }
 
+// jobBytes is the most that a job takes in a batch.
+func jobBytes(job *wire.BatchJob) int {
+	return messageBytes(&job.Message) + escapedBytes(orZero(job.Unique).Key)
+}
+
 // messageBytes is the most that a message takes in a request.
-func messageBytes(m *wire.BatchJob) int {
+func messageBytes(m *wire.Message) int {
 	bytes := messageOwnBytes + m.Body.JSONBytesMax()
-	bytes += escapedBytes(m.Key) + escapedBytes(m.Tenant) + escapedBytes(m.DedupID) + escapedBytes(orZero(m.Unique).Key)
+	bytes += escapedBytes(m.Key) + escapedBytes(m.Tenant) + escapedBytes(m.DedupID)
 	for name, value := range m.Headers {
 		bytes += len(`"":"",`) + escapedBytes(name) + escapedBytes(value)
 	}

@@ -364,7 +364,7 @@ func TestEachCallCostsOneRequestAndNoCacheKey(t *testing.T) {
 func TestAResultThatIsTooLargeIsNeitherRepeatedNorCompensated(t *testing.T) {
 	b, e := setUp(t), new(effects)
 	job := b.flow(func(ctx context.Context) error {
-		_, _ = Step(ctx, "large", func(context.Context) ([]byte, error) { return make([]byte, 300_000+e.note("large")), nil })
+		_, _ = Step(ctx, "large", func(context.Context) ([]byte, error) { return make([]byte, 1<<20+e.note("large")), nil })
 		_ = e.step(context.WithoutCancel(ctx), "undo")
 		return nil
 	})
@@ -403,7 +403,7 @@ func TestAJobWithoutRoomSnoozesAndAStepTooManyDoesNotRun(t *testing.T) {
 func TestTheQuotaOfStepsHoldsUpOnlyNewJobs(t *testing.T) {
 	b := setUp(t)
 	address, folder := b.guardedNode(`mode = "enforce"
-		identity.admin = {may = ["queue:* *", "cache:* *"], shares = {step_bytes = 2000}}`)
+		identity.admin = {may = ["queue:* *", "cache:* *"], shares = {job_data_bytes = 2000}}`)
 	b.Client = b.connect(Config{URLs: []string{address}, TLS: must(LoadTLS(filepath.Join(folder, "admin.pem")))})
 	b.awaitLevel()
 	large := func(context.Context) (string, error) { return strings.Repeat("x", 3000), nil }
@@ -411,7 +411,7 @@ func TestTheQuotaOfStepsHoldsUpOnlyNewJobs(t *testing.T) {
 		return 0, errors.Join(errorOf(Step(ctx, "load", large)), errorOf(Wait[int](ctx, "go", 0)), errorOf(Step(ctx, "render", large)))
 	})
 	jobs := must(task.SendMany(b.ctx, b.Client, []int{0, 1}, nil))
-	b.has(b.reach(jobs[1], StateDelayed).Summary, "step_bytes")
+	b.has(b.reach(jobs[1], StateDelayed).Summary, "job_data_bytes")
 	must(b.Signal(b.ctx, jobs[0], "go", 1))
 	b.reach(jobs[0], StateDone)
 }

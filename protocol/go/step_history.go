@@ -7,15 +7,18 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"trine.example/trine/internal/wire"
 )
 
-const stepsMax = 1000
+const stepsMax = 10_000
 
 // A stepID tells the steps of one job apart. The kind is "run", "sleep", "wait" or "call".
 type stepID struct{ kind, name string }
@@ -27,17 +30,26 @@ type step struct {
 	LeftMs                    int64 `json:"left_ms"`
 	AgeMs                     int64 `json:"age_ms"`
 	Failures                  int
+	// Job is nil until a call has sent its job, or a map all its jobs.
+	Job *struct{}
 	// Handled makes a failure final: another step has followed it, so no redrive runs it again.
 	Handled bool
 	// Awaited means that the end of the step will wake the job.
 	Awaited bool
 	// Abandoned means that the job has gone on without the step, because a branch beside it has failed.
 	Abandoned bool
+	// Early means that a wait has its signal, but that no run has taken it.
+	Early bool
+	// rank is the position of a step that the run has begun with, in the order of first use.
+	rank int
 }
 
 func (s *step) eachPayload(visit func(*payload)) { visit(&s.Value) }
 
 func (s step) hasOutcome() bool { return s.State != "" && s.State != "waiting" }
+
+// isNew tells whether no run has taken the step.
+func (s step) isNew() bool { return s.State == "" || s.Early }
 
 // An abandonment is a wait that a job has gone on without. That may happen more than once, so count starts at 1.
 type abandonment struct {
@@ -53,12 +65,16 @@ func (a abandonment) marker() stepID {
 
 // A history has the stored steps of a job as one delivery knows them, and makes the requests that change them.
 type history struct {
-	job   *JobInfo
-	lease *lease
+	job    *JobInfo
+	lease  *lease
+	events *eventBuffer
 	// key is the start of the job's idempotency keys.
 	key string
 	// roomTime is how long the job has to wait before it may begin its steps.
-	roomTime time.Duration
+	roomTime  time.Duration
+	remaining remainingSteps
+	// followers counts the markers of step_replay.go.
+	followers atomic.Int64
 
 	// handling lets parallel branches share the request that handles a failure.
 	handling sync.Mutex
@@ -69,28 +85,22 @@ type history struct {
 	failureBytes int
 }
 
-type storedSteps struct {
-	Key    string
-	Steps  []step
-	WaitMs int64 `json:"wait_ms"`
-}
-
-func (s *storedSteps) eachPayload(visit func(*payload)) {
-	for i := range s.Steps {
-		visit(&s.Steps[i].Value)
+// loadHistory reads the stored steps of an attempt's job. It also returns them as the worker may keep them.
+func loadHistory(ctx context.Context, a *attempt) (*history, *resumedSteps, error) {
+	h := &history{job: a.job, lease: a.lease, events: &a.events}
+	resumed, err := h.resume(ctx, a.in.stepCache.take(a.job.key()))
+	if err != nil {
+		return nil, nil, err
 	}
-}
-
-func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, error) {
-	h := &history{job: job, lease: lease, steps: map[stepID]step{}}
-	var answer storedSteps
-	err := h.ask(ctx, wire.QueueResumeSteps{QueueReceipt: job.delivery()}, &answer)
-	h.key, h.roomTime = answer.Key, fromMs(answer.WaitMs)
-	for _, stored := range answer.Steps {
-		h.steps[stepID{stored.Kind, stored.Name}] = stored
+	h.steps = maps.Clone(resumed.steps)
+	h.remaining.fill(h.steps)
+	for id, stored := range h.steps {
 		h.failureBytes += len(stored.Reason)
+		if strings.HasPrefix(id.name, followerPrefix) {
+			h.followers.Add(1)
+		}
 	}
-	return h, err
+	return h, resumed, nil
 }
 
 // ask repeats a request, and never the work, for as long as the job is this worker's, even if the context has ended.
@@ -103,9 +113,14 @@ func (h *history) ask(ctx context.Context, request wire.Request, answer any) err
 	switch request := request.(type) {
 	case wire.QueueIgnoreSteps:
 		asking.once = true
+	case wire.QueueMap:
+		asking.endsAtDraining = true
 	case wire.QueueStep:
 		// A call does not outlast a queue that is draining, since that queue may be waiting for the caller.
 		asking.endsAtDraining = request.Call != nil
+		if orZero(request.Call).MayWait {
+			asking.wait = callWaitMax
+		}
 	}
 	return h.job.client.do(storing, asking, answer)
 }
@@ -162,19 +177,37 @@ func (h *history) reserve(id stepID) error {
 	return nil
 }
 
+// askAfterEvents makes a request that stores a step. No replay emits the events before that step again, so they are
+// stored first.
+func (h *history) askAfterEvents(ctx context.Context, request wire.Request, answer any) error {
+	if err := h.events.flush(h.lease.ctx); err != nil {
+		return err
+	}
+	return h.ask(ctx, request, answer)
+}
+
 // update makes a request whose answer is the step.
 func (h *history) update(ctx context.Context, id stepID, request wire.Request) (stored step, err error) {
-	if err := h.ask(ctx, request, &stored); err != nil {
+	if err := h.askAfterEvents(ctx, request, &stored); err != nil {
 		return step{}, err
 	}
+	return h.record(id, stored), nil
+}
+
+// record takes over a step from an answer, and returns it with what the answer lacks.
+func (h *history) record(id stepID, stored step) step {
 	h.edit(id, func(known *step) {
 		// The other ages are from the start of this delivery, so this outcome is newer than all of them.
 		stored.AgeMs = 0
+		if known.Early {
+			// The signal keeps its rank among the outcomes.
+			stored.AgeMs = known.AgeMs
+		}
 		// Not every answer has this mark.
 		stored.Abandoned = known.Abandoned
 		*known = stored
 	})
-	return stored, nil
+	return stored
 }
 
 // fail counts a failed attempt of a function. It completes the request with the delivery and the name.
@@ -189,6 +222,21 @@ func (h *history) store(ctx context.Context, id stepID, request wire.QueueStep) 
 	request.QueueReceipt = h.job.delivery()
 	request.Name = id.name
 	return h.update(ctx, id, request)
+}
+
+// storeItems sends some jobs of a map. It completes the request with the delivery and the name. next is the position of
+// the first item that is still missing, or nil.
+func (h *history) storeItems(ctx context.Context, id stepID, request wire.QueueMap) (_ step, next *int, _ error) {
+	request.QueueReceipt = h.job.delivery()
+	request.Name = id.name
+	var answer struct {
+		Step step
+		Next *int
+	}
+	if err := h.askAfterEvents(ctx, request, &answer); err != nil {
+		return step{}, nil, err
+	}
+	return h.record(id, answer.Step), answer.Next, nil
 }
 
 // reopen gives a failed function one more attempt, unless its failure is final.

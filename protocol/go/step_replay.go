@@ -68,7 +68,7 @@ func (s *steps) markAnswered(failed stepID) error {
 }
 
 func (h *history) storeFollower(ctx context.Context, failed stepID, follower string) error {
-	if h.count(func(s step) bool { return strings.HasPrefix(s.Name, followerPrefix) }) >= followersMax {
+	if h.followers.Add(1) > followersMax {
 		return nil
 	}
 	text, _ := marshal(follower)

@@ -3,7 +3,7 @@ package trine
 // This file takes one step. doStep leads through it:
 //
 //  1. enter claims the name of the step, and loads the history.
-//  2. take replays a stored outcome. Without one, begin runs the function, or starts the sleep, the wait or the call.
+//  2. take replays a stored outcome. Without one, begin runs the function, or starts the sleep, wait, call or map.
 //  3. The handler gets the value or the stored failure. If the step has to wait or to be retried, its branch halts.
 //
 // Only stored outcomes may decide which steps run. Any other error goes to failAttempt, after which no step begins.
@@ -23,12 +23,16 @@ import (
 	"trine.example/trine/internal/wire"
 )
 
-// An action is what a step does unless it has an outcome: it runs a function, or else sends a request.
+// An action is what a step does unless it has an outcome: it runs a function, sends the jobs of a map, or else sends a
+// request.
 type action struct {
 	// run returns the JSON of the result.
 	run         func(context.Context) ([]byte, error)
 	maxAttempts int
+	mapped      *mapping
 	request     wire.QueueStep
+	// isOfReplay means that an earlier run has been here even if the step is new.
+	isOfReplay bool
 }
 
 // notStored is the fault of a result, which a retry would only repeat.
@@ -44,19 +48,31 @@ func enter(ctx context.Context, id stepID) (*branch, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &b.attempt.steps
-	if err := s.claim(id); err != nil {
+	if err := b.attempt.steps.claim(id); err != nil {
 		return nil, err
 	}
 	b.used = append(b.used, id)
-	s.load.Do(func() { s.history, s.loadErr = loadHistory(ctx, b.attempt.job, b.attempt.lease) })
-	if s.loadErr != nil {
-		return nil, b.failAttempt(s.loadErr)
-	}
-	if s.history.roomTime > 0 {
-		return nil, b.halt(halt{why: haltBusy, id: id, wait: s.history.roomTime})
+	if err := b.requireHistory(ctx, id); err != nil {
+		return nil, err
 	}
 	return b, b.follow(ctx, id)
+}
+
+// requireHistory loads the history for the first step of a run. It halts the branch if the job may not begin its steps yet.
+func (b *branch) requireHistory(ctx context.Context, id stepID) error {
+	s := &b.attempt.steps
+	s.load.Do(func() {
+		var resumed *resumedSteps
+		s.history, resumed, s.loadErr = loadHistory(ctx, b.attempt)
+		s.resumed.Store(resumed)
+	})
+	if s.loadErr != nil {
+		return b.failAttempt(s.loadErr)
+	}
+	if s.history.roomTime > 0 {
+		return b.halt(halt{why: haltBusy, id: id, wait: s.history.roomTime})
+	}
+	return nil
 }
 
 // doStep returns the outcome of a step, and begins the step if it has none.
@@ -90,12 +106,13 @@ func decodeOrRecover[T any](text []byte, what string) (value T, err error) {
 // take returns the JSON of an outcome, or the error for the handler.
 func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err error) {
 	s := &b.attempt.steps
-	if !b.isRoot && s.history.hasAbandoned(s.nextAbandonment(id)) {
+	b.reach(id, act)
+	if !b.isRoot() && s.history.hasAbandoned(s.nextAbandonment(id)) {
 		// An earlier run has gone on without this wait. Even if it has ended since, this run has to go the same way.
 		return nil, b.halt(halt{why: haltAbandoned, id: id})
 	}
 	taken := s.history.find(id)
-	if !taken.hasOutcome() {
+	if !taken.hasOutcome() || taken.Early {
 		var halted *halt
 		taken, halted, err = b.begin(ctx, id, act)
 		if err != nil {
@@ -106,6 +123,7 @@ func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err
 		}
 	}
 	b.agesMs = append(b.agesMs, taken.AgeMs)
+	b.position.pass(id)
 	switch taken.State {
 	case "timed_out":
 		return nil, ErrNoSignal
@@ -118,9 +136,12 @@ func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err
 
 // failureOf returns the error of a failed function or call, and notes that this branch has seen it.
 func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error {
-	b.failures = addAll(b.failures, map[stepID]bool{id: true})
+	history := b.attempt.steps.history
+	if !history.find(id).Handled {
+		b.failures = addAll(b.failures, map[stepID]bool{id: true})
+	}
 	b.attempt.steps.locked(func() { b.attempt.steps.lastFailed = id })
-	var stored error = &JobError{Status{State: StateDead, Reason: reason}}
+	stored := childError(reason)
 	if id.kind == "run" {
 		copied := decodeError(reason)
 		if copied.Fatal {
@@ -134,7 +155,6 @@ func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error 
 	returned := b.attempt.steps.noteReturn(id, stored)
 	// If the function has failed three times, the first three rounds of such a loop are a replay. The fourth asks for a
 	// new attempt.
-	history := b.attempt.steps.history
 	extraRounds := returned.times - max(history.find(id).Failures, 1)
 	if extraRounds > 0 {
 		reopened, err := history.reopen(ctx, id)
@@ -150,6 +170,9 @@ func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error 
 	}
 	return returned.err
 }
+
+// childError is the error of a call, or of an item of a map, whose job has no result.
+func childError(reason string) error { return &JobError{Status{State: StateDead, Reason: reason}} }
 
 // begin returns a new outcome of a step, or a halt, or an error that is not stored.
 func (b *branch) begin(ctx context.Context, id stepID, act action) (taken step, halted *halt, err error) {
@@ -173,8 +196,14 @@ func (b *branch) begin(ctx context.Context, id stepID, act action) (taken step, 
 	if act.run != nil {
 		return b.runFunction(ctx, id, act)
 	}
-	// An awaited step will wake the job at its end already, so there is nothing to store.
-	if taken = history.find(id); !taken.Awaited {
+	switch taken = history.find(id); {
+	case taken.Awaited:
+		// The step will wake the job at its end already, so there is nothing to store.
+	case act.mapped != nil:
+		taken, err = b.storeMap(ctx, id, act.mapped)
+	case id.kind == "call":
+		taken, err = b.storeCall(ctx, id, *act.request.Call)
+	default:
 		taken, err = b.store(ctx, id, act.request)
 	}
 	if taken.State == "waiting" {
@@ -203,6 +232,7 @@ func (b *branch) interruption(ctx context.Context) error {
 // storeDecisions makes the failures that the branch has seen final before their compensation begins.
 func (b *branch) storeDecisions(ctx context.Context) (halted *halt, err error) {
 	history := b.attempt.steps.history
+	b.forgetDecided()
 	// Calls go first. An operator may have redriven a called job since the history was loaded, and the branch then waits
 	// for it again. By that time, no failure of a function may have been made final for a compensation that never runs.
 	for _, kind := range []string{"call", "run"} {
@@ -223,15 +253,28 @@ func (b *branch) storeDecisions(ctx context.Context) (halted *halt, err error) {
 	return nil, history.abandon(ctx, slices.Collect(maps.Keys(b.abandonments)))
 }
 
-// store stores a step. The cluster gives fresh attempts to a job that makes progress, which IsLastAttempt has to know.
+// forgetDecided drops the failures and abandonments that are stored as final. Each later step would look at them again.
+func (b *branch) forgetDecided() {
+	s := &b.attempt.steps
+	maps.DeleteFunc(b.failures, func(id stepID, _ bool) bool { return s.history.find(id).Handled })
+	maps.DeleteFunc(b.abandonments, func(left abandonment, _ bool) bool { return s.history.hasAbandoned(left) })
+}
+
+// store stores a step.
 func (b *branch) store(ctx context.Context, id stepID, request wire.QueueStep) (step, error) {
 	s := &b.attempt.steps
-	isProgress := id.kind == "run" || s.history.find(id).State == ""
+	isProgress := id.kind == "run" || s.history.find(id).isNew()
 	stored, err := s.history.store(ctx, id, request)
 	if err == nil && isProgress {
-		s.locked(func() { s.renewedAttempts = b.attempt.ownAttempts() })
+		b.noteProgress()
 	}
 	return stored, err
+}
+
+// noteProgress follows a new step. The cluster gives fresh attempts to a job for that, which IsLastAttempt has to know.
+func (b *branch) noteProgress() {
+	s := &b.attempt.steps
+	s.locked(func() { s.renewedAttempts = b.attempt.ownAttempts() })
 }
 
 // runFunction runs the function of a step, and stores its result or its failure. It returns what begin does.
@@ -243,7 +286,7 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 	job := b.attempt.job
 	inSpan, endSpan := job.client.startSpan(ctx, Span{Task: job.Task, Queue: job.Queue, Step: id.name})
 	b.isInStep = true
-	text, err := act.run(context.WithValue(inSpan, stepKey{}, s.history.key+":"+id.name))
+	text, err := act.run(context.WithValue(inSpan, stepKey{}, runningStep{name: id.name, key: s.history.key + ":" + id.name}))
 	b.isInStep = false
 	spanErr := err
 	if isSnooze(err) {
@@ -264,8 +307,13 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 		delete(s.inLastAttempt, id)
 		delete(s.returned, id)
 	})
+	// A refusal of the events must not be taken for one of the result.
+	if err := b.attempt.events.flush(b.attempt.lease.ctx); err != nil {
+		return step{}, nil, err
+	}
 	stored, err := b.store(ctx, id, wire.QueueStep{Result: text})
-	if errors.Is(err, ErrTooLarge) {
+	// A cluster at an older feature level has a lower limit.
+	if errors.Is(err, ErrTooLarge) || needsLevel(err) {
 		err = b.refuseResult(ctx, id, err)
 	}
 	return stored, nil, err

@@ -14,6 +14,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"trine.example/trine/internal/wire"
 )
@@ -30,6 +31,11 @@ type steps struct {
 	load    sync.Once
 	history *history
 	loadErr error
+	// resumed is what the worker may keep of that for the job's next run.
+	resumed atomic.Pointer[resumedSteps]
+
+	// patches has the answers that Patched has given in this run. It changes only while no branch runs.
+	patches map[string]bool
 
 	mutex sync.Mutex
 	// used has the steps that have begun and not failed.

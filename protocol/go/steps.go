@@ -13,8 +13,11 @@ import (
 
 const stepNameBytesMax = 128
 
-// stepKey is the key under which the context of a step has its idempotency key.
+// stepKey is the key under which the context of a step has its runningStep.
 type stepKey struct{}
+
+// A runningStep is the step whose function runs, with its idempotency key.
+type runningStep struct{ name, key string }
 
 // StepOpts has the options of [StepWith].
 type StepOpts struct {
@@ -27,6 +30,8 @@ type StepOpts struct {
 //
 // If the function fails or panics, Step returns [ErrSuspended] while it has attempts left. Its last error is stored, and
 // returned from then on. Examine that with [errors.Is] and [errors.As], because a later run gets a copy.
+//
+// A result may have 1 MiB of JSON, and a job 10,000 steps with 64 MiB in all.
 //
 // The function runs again if the worker dies before the result is stored, so give other systems [IdempotencyKey].
 //
@@ -76,8 +81,8 @@ func encodeResult[T any](result T) (text []byte, err error) {
 
 // IdempotencyKey returns a text that names the running [Step] of one job, in every attempt. It is empty outside a step.
 func IdempotencyKey(ctx context.Context) string {
-	key, _ := ctx.Value(stepKey{}).(string)
-	return key
+	running, _ := ctx.Value(stepKey{}).(runningStep)
+	return running.key
 }
 
 // Sleep is a step that lets time pass, without a worker. Until the time is over, it returns [ErrSuspended].
@@ -98,17 +103,21 @@ func Wait[T any](ctx context.Context, name string, timeout time.Duration) (T, er
 }
 
 // Call is a step that sends the task once, and returns its result, or a [JobError] if that job is dead or gone.
-// Until then, it returns [ErrSuspended]. The job is the caller's own, so [Task.Unique] does not apply.
+// Outside [All] and [First], it may wait for up to a second. If the job takes longer, it returns [ErrSuspended].
+// The job is the caller's own, so [Task.Unique] does not apply.
+//
+// The job is a child of its caller. It has the caller's trace, and its tenant and priority unless opts names others.
+// If the caller is cancelled or removed, the child is cancelled too, unless it has [SendOpts.Detached].
 func (t Task[A, R]) Call(ctx context.Context, name string, args A, opts *SendOpts) (R, error) {
 	var zero R
 	o := orZero(opts)
-	if o.Unique != "" || o.Replace || o.Again || o.DedupID != "" || o.If != nil {
-		return zero, invalid("call %q has a job of its own: leave out Unique, Replace, Again, DedupID and If", name)
+	if err := o.checkForChild("call", name); err != nil {
+		return zero, err
 	}
 	message, err := t.message(args, o)
 	if err != nil {
 		return zero, err
 	}
-	request := wire.QueueStep{Call: &wire.CallStep{Queue: t.queue(), Message: message}}
-	return doStep[R](ctx, stepID{"call", name}, action{request: request})
+	called := &wire.CallStep{Queue: t.queue(), Message: message, Detached: o.Detached, HasPriority: o.namesPriority()}
+	return doStep[R](ctx, stepID{"call", name}, action{request: wire.QueueStep{Call: called}})
 }

@@ -3,6 +3,7 @@ package trine
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -191,4 +192,19 @@ func TestAJobMayWaitAfterItsLockAndBesideOne(t *testing.T) {
 	})
 	b.equal(must(task.Result(b.ctx, b.Client, must(task.Send(b.ctx, b.Client, 0, nil)))), 7)
 	b.equal(paid.Load(), int64(1))
+}
+
+func TestABranchMayOnlyRepeatAQuestionAboutAPatch(t *testing.T) {
+	b := setUp(t)
+	b.is(errorOf(Patched(b.ctx, strings.Repeat("x", stepNameBytesMax))), ErrInvalidArgument)
+	answers := must(runOnce(b, func(ctx context.Context) (answers []string, _ error) {
+		ask := func(ctx context.Context) error {
+			answers = append(answers, fmt.Sprint(Patched(ctx, "tax")))
+			return nil
+		}
+		err := errors.Join(All(ctx, ask), ask(ctx), All(ctx, ask))
+		return answers, err
+	}))
+	b.has(answers[0], `ask trine.Patched(ctx, "tax") before the branches begin`)
+	b.equal(answers[1:], []string{"true <nil>", "true <nil>"})
 }

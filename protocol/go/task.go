@@ -41,7 +41,8 @@ type Task[A, R any] struct {
 	// MaxAttempts and BackOff are by default those of the queue, or else 10 attempts with waits from 1 s to 10 min.
 	MaxAttempts int
 	BackOff     BackOff
-	// Timeout ends the context of an attempt; by default never.
+	// Timeout ends the context of an attempt; by default never. It applies to each run of a workflow. If it strikes
+	// after a [Task.Call] has got its result within the run, the job runs again without using an attempt.
 	Timeout time.Duration
 	// Keep is how long the result stays; by default none is stored.
 	Keep time.Duration
@@ -76,11 +77,13 @@ type SendOpts struct {
 	At    time.Time
 	// TTL drops a job that has not started within this time.
 	TTL time.Duration
-	// Priority is 0 to 31; higher ones start first.
-	Priority int
+	// Priority is 0 to 31; higher ones start first. With 0, the job of a [Task.Call] or a [Task.Map] gets the priority of
+	// its parent, unless HasPriority is set.
+	Priority    int
+	HasPriority bool
 	// Key makes the jobs that share it run in order, one at a time.
 	Key string
-	// Tenant is whose share the job counts for in a fair queue.
+	// Tenant is whose share the job counts for in a fair queue. By default, a child has that of its parent.
 	Tenant string
 	// Unique is a key that only one unfinished job has. With Replace, this job replaces one that waits, or runs
 	// after one that is running. With Again alone, it runs after one that has begun, and is otherwise dropped.
@@ -95,6 +98,19 @@ type SendOpts struct {
 	Headers map[string]string
 	// If is a lock or a job that must still be the sender's.
 	If Guard
+	// Detached lets the job of a [Task.Call] or a [Task.Map] go on when its parent is cancelled or removed. Any other job
+	// has no parent, and so goes on anyway.
+	Detached bool
+}
+
+func (o SendOpts) namesPriority() bool { return o.HasPriority || o.Priority != 0 }
+
+// checkForChild refuses the options that make no sense for a job that a step sends exactly once.
+func (o SendOpts) checkForChild(kind, name string) error {
+	if o.Unique != "" || o.Replace || o.Again || o.DedupID != "" || o.If != nil {
+		return invalid("%s %.200q sends a job of its own: leave out Unique, Replace, Again, DedupID and If", kind, name)
+	}
+	return nil
 }
 
 // Sent tells what has become of a send.

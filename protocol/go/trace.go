@@ -20,6 +20,10 @@ const (
 	batchTraceBytesMax = 256 << 10
 	// callerHeaderBytesMax is the room for the header by which a node names the calling job and its queue.
 	callerHeaderBytesMax = queueBytesMax + 48
+	// itemHeaders and itemHeadersBytesMax are the room for that header, the position of a map's item, and the mark of a
+	// detached job.
+	itemHeaders         = 3
+	itemHeadersBytesMax = callerHeaderBytesMax + 48
 	// nodeHeaderBytesMax is the room that a node keeps free for a header of its own when it adds a trace.
 	nodeHeaderBytesMax = queueBytesMax + 128
 	tracerWarningPause = time.Minute
@@ -62,9 +66,13 @@ func roomForTrace(request wire.Request) headerRoom {
 			room := roomBeside(request.Call.Headers)
 			return headerRoom{room.count - 1, room.bytes - callerHeaderBytesMax}
 		}
+	case wire.QueueMap:
+		// All its messages have the same headers.
+		room := roomBeside(request.Messages[0].Headers)
+		return headerRoom{room.count - itemHeaders, min(room.bytes-itemHeadersBytesMax, inBatch(len(request.Messages)).bytes)}
 	case rawRequest:
 		switch request.Route() {
-		case "queue/send", "queue/send-batch", "queue/step", "queue/join", "topic/publish-batch":
+		case "queue/send", "queue/send-batch", "queue/step", "queue/map", "queue/join", "topic/publish-batch":
 			return inBatch(batchMax)
 		}
 	}

@@ -149,6 +149,9 @@ type workerRun struct {
 	announcer   *announcer
 	permissions *permissions
 	elections   *elections
+	// intakes has the intake of each queue. It does not change once they run.
+	intakes   map[string]*intake
+	stepCache stepCache
 	// isLevelRefused is set by the first refusal that checkLevel gets.
 	isLevelRefused atomic.Bool
 }
@@ -176,9 +179,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer interruptHandlers(ErrStopping)
 	defer abandonReports(ErrStopping)
 
-	for queue, slots := range queues {
-		run.startIntake(queue, slots)
-	}
+	run.startIntakes(queues)
 	<-run.taking.Done()
 	var stopErr error
 	if ctx.Err() == nil {

@@ -25,10 +25,13 @@ type order struct {
 	Traceparent, Lock, Gate, Text, Label string
 	Arg, Value                           json.RawMessage
 	Job                                  trine.JobRef
+	Args                                 []json.RawMessage
 	Plan                                 plan
 	Acts, Catch, Branches                []order
-	Ms, Until, Attempts, Times           int
-	Cut, Typed, Rethrow                  bool
+	Ms, Until, Attempts, Times, Length   int
+	After                                uint64
+	Cut, Typed, Rethrow, Detached        bool
+	AtOnce                               int           `json:"at_once"`
 	DelayMs                              int           `json:"delay_ms"`
 	LeaseMs                              int           `json:"lease_ms"`
 	TimeoutMs                            int           `json:"timeout_ms"`
@@ -131,6 +134,8 @@ func execute(ctx context.Context, o order) (any, error) {
 		return job, err
 	case "result":
 		return task[any](o.Queue, "").Result(ctx, client, o.Job)
+	case "events":
+		return follow(ctx, o)
 	case "cancel":
 		return nil, client.Cancel(ctx, o.Job)
 	case "signal":
@@ -167,6 +172,28 @@ func execute(ctx context.Context, o order) (any, error) {
 		return json.RawMessage(value), err
 	}
 	return nil, fmt.Errorf("no command %q", o.Do)
+}
+
+// follow reads a job's stream to its end.
+func follow(ctx context.Context, o order) (items []object, _ error) {
+	for event, err := range task[any](o.Queue, "").Events(ctx, client, o.Job, o.After) {
+		if err != nil {
+			return nil, err
+		}
+		item := object{"offset": event.Offset, "kind": event.Kind}
+		switch event.Kind {
+		case trine.EventValue:
+			item["step"], item["value"] = event.Step, event.Value
+		case trine.EventRestart:
+			item["step"] = event.Step
+		case trine.EventMissed:
+			item["count"] = event.Count
+		case trine.EventEnd:
+			item["state"] = event.State
+		}
+		items = append(items, item)
+	}
+	return items, nil
 }
 
 func shown(entry trine.Entry, err error) (any, error) {

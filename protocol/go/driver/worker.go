@@ -146,6 +146,12 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 		_, err = task[any](o.Queue, o.Task).Send(ctx, client, o.Arg, nil)
 	case "lock":
 		err = client.WithLock(ctx, o.Lock, nil, func(context.Context, *trine.Lock) error { return nil })
+	case "bookmark":
+		var progress any
+		err = p.LoadProgress(ctx, &progress)
+		return progress, err
+	case "save":
+		err = p.SaveProgress(ctx, o.Value)
 	case "snooze":
 		err = trine.Snooze(millis(o.Ms))
 	default:
@@ -158,11 +164,14 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 func (p player) takeSteps(ctx context.Context, o order) (_ any, err error) {
 	switch o.Do {
 	case "step":
-		return trine.StepWith(ctx, o.Name, &trine.StepOpts{MaxAttempts: o.Attempts}, func(ctx context.Context) (any, error) {
-			p.say("step", object{"name": o.Name, "key": trine.IdempotencyKey(ctx)})
-			_, err := p.perform(ctx, o.Acts)
-			return os.Getenv("DRIVER_NAME"), err
-		})
+		return p.step(ctx, o)
+	case "emit":
+		if o.Length > 0 {
+			return nil, trine.Emit(ctx, strings.Repeat("x", o.Length))
+		}
+		err = trine.Emit(ctx, o.Value)
+	case "patched":
+		return trine.Patched(ctx, o.Name)
 	case "charge":
 		return trine.Step(ctx, o.Name, func(context.Context) (payment, error) {
 			return payment{ID: math.MaxInt64, Rate: 0.9856906946328695, Cards: []card{}}, nil
@@ -179,10 +188,13 @@ func (p player) takeSteps(ctx context.Context, o order) (_ any, err error) {
 		}
 		return value, err
 	case "call":
+		opts := &trine.SendOpts{Detached: o.Detached}
 		if o.Typed {
-			return trine.Task[any, payment]{Name: o.Task, Queue: o.Queue}.Call(ctx, o.Name, o.Arg, nil)
+			return trine.Task[any, payment]{Name: o.Task, Queue: o.Queue}.Call(ctx, o.Name, o.Arg, opts)
 		}
-		return task[any](o.Queue, o.Task).Call(ctx, o.Name, o.Arg, nil)
+		return task[any](o.Queue, o.Task).Call(ctx, o.Name, o.Arg, opts)
+	case "map":
+		return mapArgs(ctx, o)
 	case "is_last":
 		isLast := p.IsLastAttempt()
 		p.say("asked", object{"last": isLast})
@@ -197,6 +209,39 @@ func (p player) takeSteps(ctx context.Context, o order) (_ any, err error) {
 		err = fmt.Errorf("no act %q", o.Do)
 	}
 	return nil, err
+}
+
+func (p player) step(ctx context.Context, o order) (any, error) {
+	value, err := trine.StepWith(ctx, o.Name, &trine.StepOpts{MaxAttempts: o.Attempts}, func(ctx context.Context) (any, error) {
+		p.say("step", object{"name": o.Name, "key": trine.IdempotencyKey(ctx)})
+		_, err := p.perform(ctx, o.Acts)
+		if o.Length > 0 {
+			return strings.Repeat("x", o.Length), err
+		}
+		return os.Getenv("DRIVER_NAME"), err
+	})
+	if text, isText := value.(string); isText && o.Length > 0 {
+		return len(text), err
+	}
+	return value, err
+}
+
+func mapArgs(ctx context.Context, o order) ([]object, error) {
+	items := make([]any, len(o.Args))
+	for i, arg := range o.Args {
+		items[i] = arg
+	}
+	opts := &trine.MapOpts{AtOnce: o.AtOnce, SendOpts: trine.SendOpts{Detached: o.Detached}}
+	outcomes, err := task[any](o.Queue, o.Task).Map(ctx, o.Name, items, opts)
+	shown := make([]object, len(outcomes))
+	for i, outcome := range outcomes {
+		shown[i] = object{"value": outcome.Value}
+		var ended *trine.JobError
+		if errors.As(outcome.Err, &ended) {
+			shown[i] = object{"error": ended.Reason}
+		}
+	}
+	return shown, err
 }
 
 func (p player) try(ctx context.Context, o order) ([]any, error) {

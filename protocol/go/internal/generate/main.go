@@ -21,8 +21,8 @@ import (
 // verbsByArea has the routes that the client calls.
 var verbsByArea = map[string]string{
 	"queue": `send send-batch receive ack ack-batch ack-and-receive nack decline suspicion extend snooze progress
-		state result ended cancel signal show set-flow search retry
-		step late-step resume-steps fail-step handle-step ignore-steps finish-call`,
+		emit events state result ended cancel signal show set-flow search retry
+		step late-step resume-steps fail-step handle-step ignore-steps finish-call map finish-items`,
 	"access":   "check",
 	"job":      "announce-worker tasks",
 	"cluster":  "show",
@@ -39,14 +39,15 @@ var sharedParts = []string{"JobRequest", "Message", "QueueReceipt"}
 // optional field is left out at its zero value, and so gets the node's default.
 var sentAsZero = []string{
 	"CacheDelete.if_exists", "CachePut.if_exists",
-	"JobRequest.partition", "QueueEnded.partition", "WhichJob.id",
+	"JobRequest.partition", "QueueEnded.partition", "QueueEvents.partition", "WhichJob.id",
 	"QueueNack.delay_ms", "QueueNack.reason", "QueueNack.reject", "QueueNack.traceback",
 	"QueueIgnoreSteps.abandon", "QueueResult.wait_ms", "QueueStep.sleep_ms",
+	"QueueEmit.emitted", "QueueProgress.step", "QueueResumeSteps.from",
 	"TopicDeclare.refuse_unrouted", "TopicList.prefix",
 }
 
 // unsignedFields are uint64, as they are in the client's public types.
-var unsignedFields = []string{"id", "ids", "token"}
+var unsignedFields = []string{"after", "id", "ids", "token"}
 
 var initialisms = map[string]string{"id": "ID", "ids": "IDs", "ttl": "TTL"}
 

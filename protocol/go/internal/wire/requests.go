@@ -119,7 +119,10 @@ func (CacheWatchKeys) Route() string { return "cache/watch-keys" }
 
 type CallStep struct {
 	Message
-	Queue string `json:"queue"`
+	Detached    bool   `json:"detached,omitzero"`
+	HasPriority bool   `json:"has_priority,omitzero"`
+	MayWait     bool   `json:"may_wait,omitzero"`
+	Queue       string `json:"queue"`
 }
 
 type ClusterShow struct {
@@ -133,6 +136,11 @@ type ExponentialBackOff struct {
 	FirstMs       int64 `json:"first_ms"`
 	JitterPercent int   `json:"jitter_percent,omitzero"`
 	MaxMs         int64 `json:"max_ms"`
+}
+
+type FinishedItem struct {
+	Receipt string `json:"receipt"`
+	Result  Data   `json:"result"`
 }
 
 type FinishedJob struct {
@@ -238,6 +246,12 @@ type LockToken struct {
 	Token uint64 `json:"token"`
 }
 
+type MappedMessage struct {
+	Message
+	Detached bool  `json:"detached,omitzero"`
+	KeepMs   int64 `json:"keep_ms,omitzero"`
+}
+
 type Message struct {
 	AtMs          int64             `json:"at_ms,omitzero"`
 	BackOff       *BackOff          `json:"back_off,omitzero"`
@@ -250,6 +264,11 @@ type Message struct {
 	Priority      int               `json:"priority,omitzero"`
 	Tenant        string            `json:"tenant,omitzero"`
 	TTLMs         int64             `json:"ttl_ms,omitzero"`
+}
+
+type NewEvent struct {
+	Step  string `json:"step,omitzero"`
+	Value Data   `json:"value"`
 }
 
 type Permits struct {
@@ -321,6 +340,15 @@ type QueueDecline struct {
 
 func (QueueDecline) Route() string { return "queue/decline" }
 
+type QueueEmit struct {
+	QueueReceipt
+	Emitted *int64     `json:"emitted,omitzero"`
+	Events  []NewEvent `json:"events"`
+	KeepMs  int64      `json:"keep_ms,omitzero"`
+}
+
+func (QueueEmit) Route() string { return "queue/emit" }
+
 type QueueEnded struct {
 	IDs       []uint64 `json:"ids"`
 	Partition *int     `json:"partition,omitzero"`
@@ -329,6 +357,17 @@ type QueueEnded struct {
 }
 
 func (QueueEnded) Route() string { return "queue/ended" }
+
+type QueueEvents struct {
+	After     uint64 `json:"after,omitzero"`
+	Encoding  string `json:"encoding,omitzero"`
+	ID        uint64 `json:"id"`
+	Partition *int   `json:"partition,omitzero"`
+	Queue     string `json:"queue"`
+	WaitMs    int64  `json:"wait_ms,omitzero"`
+}
+
+func (QueueEvents) Route() string { return "queue/events" }
 
 type QueueExtend struct {
 	QueueReceipt
@@ -355,6 +394,13 @@ type QueueFinishCall struct {
 
 func (QueueFinishCall) Route() string { return "queue/finish-call" }
 
+type QueueFinishItems struct {
+	Items []FinishedItem `json:"items"`
+	Queue string         `json:"queue"`
+}
+
+func (QueueFinishItems) Route() string { return "queue/finish-items" }
+
 type QueueHandleStep struct {
 	QueueReceipt
 	Encoding string `json:"encoding,omitzero"`
@@ -379,6 +425,19 @@ type QueueLateStep struct {
 
 func (QueueLateStep) Route() string { return "queue/late-step" }
 
+type QueueMap struct {
+	QueueReceipt
+	AtOnce      int64           `json:"at_once,omitzero"`
+	From        int             `json:"from,omitzero"`
+	HasPriority bool            `json:"has_priority,omitzero"`
+	Items       int             `json:"items"`
+	Messages    []MappedMessage `json:"messages"`
+	Name        string          `json:"name"`
+	To          string          `json:"to"`
+}
+
+func (QueueMap) Route() string { return "queue/map" }
+
 type QueueNack struct {
 	QueueReceipt
 	Defaults        *RetryDefaults `json:"defaults,omitzero"`
@@ -394,8 +453,10 @@ func (QueueNack) Route() string { return "queue/nack" }
 
 type QueueProgress struct {
 	QueueReceipt
-	KeepMs   int64 `json:"keep_ms,omitzero"`
-	Progress Data  `json:"progress"`
+	KeepMs   int64   `json:"keep_ms,omitzero"`
+	Number   int64   `json:"number,omitzero"`
+	Progress Data    `json:"progress"`
+	Step     *string `json:"step,omitzero"`
 }
 
 func (QueueProgress) Route() string { return "queue/progress" }
@@ -428,6 +489,8 @@ func (QueueResult) Route() string { return "queue/result" }
 type QueueResumeSteps struct {
 	QueueReceipt
 	Encoding string `json:"encoding,omitzero"`
+	From     *int64 `json:"from,omitzero"`
+	Known    string `json:"known,omitzero"`
 }
 
 func (QueueResumeSteps) Route() string { return "queue/resume-steps" }
