@@ -114,10 +114,14 @@ def _plain_http() -> Iterator[Row]:
 
 def _workflows() -> Iterator[Row]:
     """A long workflow should cost no more for each part than a short one."""
-    for kind, count in (("steps", 900), ("calls", 200)):
+    for kind, count in (("steps", 900), ("calls", 200), ("calls", 5000)):
         yield Row(f"flow of {count} {kind}", Side("py", kind, units=count), f"10 {kind}", Side("py", kind, units=10))
     for count in (100, 2000):
         yield Row(f"flow join of {count}", Side("py", "join", units=count), "plain jobs", Side("py", "plain_jobs", units=count))
+    for count in (100, 100_000):
+        yield Row(f"flow map of {count}", Side("py", "mapping", units=count), "plain jobs", Side("py", "plain_jobs", units=count))
+    # Each event waits until the reader has the one before, so the time of an operation is that from `emit` to the reader.
+    yield from _grid("flow emit to reader", Side("py", "emit"), "redis-py", callers=(1,))
 
 
 def _commands() -> Iterator[Row]:

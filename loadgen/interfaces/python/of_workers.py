@@ -160,6 +160,12 @@ def calls(spec: Spec) -> Call:
 
 
 @operation
+def mapping(spec: Spec) -> Call:
+    task = _served_tasks(spec).mapping
+    return _workflow(spec, lambda count: task.result(task.send(count), timeout=RESULT_S_MAX))
+
+
+@operation
 def join(spec: Spec) -> Call:
     tasks = _served_tasks(spec)
 
@@ -168,6 +174,36 @@ def join(spec: Spec) -> Call:
         return tasks.total.result(sent, timeout=RESULT_S_MAX)
 
     return _workflow(spec, total_of)
+
+
+@operation
+def emit(spec: Spec) -> Call:
+    queue, value = t.queue(spec.name), "x" * spec.size
+    sent = queue.send("emit")
+    job = queue.get(wait=DEADLINE_S, visibility=3600)
+    assert job
+    reader = trine.sync.connect(deadline=DEADLINE_S)
+    spec.cleanup.callback(reader.close)
+    events = reader.queue(spec.name).events(sent)
+
+    def call(_: int) -> None:
+        job.emit(value)
+        assert next(events).value == value
+
+    return call
+
+
+@operation
+def redis_emit(spec: Spec) -> Call:
+    value, after = dump("x" * spec.size), b"0"
+
+    def call(_: int) -> None:
+        nonlocal after
+        r.xadd(spec.name, {"value": value})
+        [(_, [(after, fields)])] = r.xread({spec.name: after}, block=0)
+        json.loads(fields[b"value"])
+
+    return call
 
 
 @operation

@@ -41,7 +41,13 @@ class Tasks:
         def total(job: trine.sync.Job) -> int:
             return sum(self.echo.results(job))
 
-        self.answer, self.steps, self.calls, self.total = answer, steps, calls, total
+        item = client.task(queue=queue, name="item")(same)
+
+        @client.task(queue=queue, name="mapping", keep=KEEP_S)
+        def mapping(job: trine.sync.Job, count: int) -> int:
+            return sum(outcome.result() for outcome in job.map("all", item, range(count)))
+
+        self.answer, self.steps, self.calls, self.total, self.mapping = answer, steps, calls, total, mapping
 
 
 if "QUEUE" in os.environ:
