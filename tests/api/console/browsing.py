@@ -9,6 +9,7 @@ import unittest
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]
 from nodes import TRIES_MAX, Node, chromium
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+from shop import task
 
 URLS = os.environ["TRINE_URLS"].split(",")
 PIDS = [int(pid) for pid in os.environ["TRINE_PIDS"].split(",")]
@@ -78,6 +79,11 @@ class Browsing(unittest.TestCase):
         expect(self.dialog).to_contain_text(question)
         self.dialog.get_by_role("button", name=verb, exact=True).click()
         expect(self.dialog).to_be_hidden()
+
+    def finish(self, queue: str, name: str, **more: object) -> int:
+        job = self.node("queue/send", queue=queue, **task(name), **more)["id"]
+        self.node("queue/ack", queue=queue, receipt=self.node.take(queue)["receipt"])
+        return int(job)
 
     def bury(self, queue: str, reason: str, text: str = "a body", **more: object) -> int:
         self.node("queue/send", queue=queue, body={"text": text}, **more)

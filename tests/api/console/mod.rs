@@ -46,6 +46,12 @@ async fn the_console_tells_what_became_of_a_job() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
+async fn the_console_runs_finished_jobs_again() {
+    browse(&Sandbox::busy(TRINE), &[], "test_reruns").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
 async fn the_console_shows_a_stream_live_and_large_values_on_demand() {
     browse(&Sandbox::busy(TRINE), &[], "test_streams").await;
 }
@@ -76,6 +82,7 @@ async fn the_console_follows_the_permissions_of_a_token() {
         ("admin", r#""queue:* *", "lock:* *", "cache:* *", "node:metrics""#),
         ("viewer", r#""queue:look *", "lock:look *", "cache:look *""#),
         ("billing", r#""queue:* invoices*""#),
+        ("support", r#""queue:look *", "queue:send sent", "queue:take taken", "queue:send both", "queue:take both""#),
     ];
     let file = sandbox.folder().join("access.toml");
     std::fs::write(&file, identities.map(identity).concat()).unwrap();

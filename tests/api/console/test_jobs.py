@@ -16,11 +16,6 @@ class Jobs(Browsing):
         self.main.get_by_role("searchbox").fill(text)
         self.page.keyboard.press("Enter")
 
-    def finish(self, queue: str, name: str, **more: object) -> int:
-        job = self.node("queue/send", queue=queue, **task(name), **more)["id"]
-        self.node("queue/ack", queue=queue, receipt=self.node.take(queue)["receipt"])
-        return int(job)
-
     def refund(self, queue: str, order: str) -> tuple[int, int]:
         """Runs an order that fails once, and is refunded because its shipment dies. Returns the order's job and the shipment's."""
         shipping = f"{queue}-shipping"
@@ -150,6 +145,61 @@ class Jobs(Browsing):
         self.main.get_by_label("Sent before").fill("2020-01-01T12:00")
         self.button("Search").click()
         expect(self.main).to_contain_text("No job matches")
+
+    def test_a_job_is_found_by_its_tenant_and_the_time_of_its_end(self) -> None:
+        self.finish("rents", "first", tenant="ann")
+        self.finish("rents", "second", tenant="bob")
+        self.node("queue/send", queue="rents", tenant="ann", **task("third"))
+        self.open("jobs?queue=rents")
+        for label, value, tasks in [
+            ("Tenant", "ann", ["third", "first"]),
+            ("Ended since", "2020-01-01T12:00", ["first"]),
+            ("Ended before", "2020-01-02T12:00", []),
+        ]:
+            self.main.get_by_label(label).fill(value)
+            self.button("Search").click()
+            expect(self.rows("Found jobs").locator("strong")).to_have_text(tasks)
+        expect(self.main).to_contain_text("No job matches")
+        self.page.reload()
+        expect(self.main.get_by_label("Tenant")).to_have_value("ann")
+        expect(self.main.get_by_label("Ended before")).to_have_value("2020-01-02T12:00")
+
+    def test_a_search_says_what_it_could_not_search(self) -> None:
+        self.node("job/set-retention", queue="patients", values=False)
+        self.finish("patients", "admit")
+        self.addCleanup(self.node, "job/erase-all", queue="patients")
+        self.open("jobs?queue=patients&find=ada")
+        expect(self.main).to_contain_text("The history lacks some or all of the arguments of 1 job that may match.")
+        expect(self.main).not_to_contain_text("The history is complete")
+        answer = {"jobs": [], "complete_since_ms": 0, "unsearched": {"jobs": 0, "groups": 2}}
+        self.page.route("**/v1/job/search", lambda route: route.fulfill(json=answer))
+        self.button("Search").click()
+        expect(self.main).to_contain_text("This search may have missed jobs. No answer came from 2 groups")
+
+    def test_each_attempt_has_its_own_log_as_text(self) -> None:
+        job = self.node("queue/send", queue="cards", **task("charge"))["id"]
+        logs = [f"connecting\n  to {MARKUP}", '{"charged":17}']
+        ask = self.delivery("cards")
+        ask("queue/report-log", log=logs[0])
+        ask("queue/nack", reason="declined", delay_ms=0)
+        ask = self.delivery("cards")
+        ask("queue/report-log", log=logs[1])
+        ask("queue/ack")
+        self.open(f"queues/cards/{job}")
+        entries = self.main.get_by_role("list", name="Timeline").get_by_role("listitem")
+        expect(entries.last.locator("pre")).to_be_visible()
+        entries.first.get_by_text("Log", exact=True).click()
+        self.assertEqual(entries.locator("pre").all_inner_texts(), logs)
+        self.assert_sound()
+
+    def test_a_finished_job_has_its_total_time_beside_that_of_its_last_attempt(self) -> None:
+        self.finish("parcels", "ship")
+        answer = self.node("queue/finished", queue="parcels")
+        answer["jobs"][0] |= {"duration_ms": 40, "age_ms": 185_000}
+        self.page.route("**/v1/queue/finished", lambda route: route.fulfill(json=answer))
+        self.open("queues/parcels?state=finished")
+        expect(self.main.get_by_role("group", name="Last jobs").locator("th")).to_contain_text(["Last attempt", "Total time"])
+        expect(self.rows("Last jobs").locator("td")).to_contain_text(["40 ms", "3 min 5 s"])
 
     def test_a_search_goes_through_empty_pages_and_only_its_user_repeats_it(self) -> None:
         self.finish("stack", "needle")

@@ -49,6 +49,19 @@ class Tokens(Browsing):
         settled(self.page).get_by_role("button", name="Sign out viewer").click()
         expect(self.main.get_by_label("Access token")).to_be_visible()
 
+    def test_running_again_needs_the_permissions_to_send_and_to_take(self) -> None:
+        jobs = {queue: self.finish(queue, "greet") for queue in ["sent", "taken", "both"]}
+        self.open("jobs")
+        self.sign_in("token-of-support")
+        for queue, job in jobs.items():
+            for address, text, name in [(f"queues/{queue}/{job}", "Attempt 1", "Run again"), (f"jobs?queue={queue}", "1", "Run all again")]:
+                self.open(address)
+                expect(self.main.locator(".timeline, tbody")).to_contain_text(text)
+                if queue == "both":
+                    expect(self.button(name)).to_be_visible()
+                else:
+                    self.expect_absent(f"button:has-text('{name}')")
+
     def test_a_value_is_not_shown_to_the_next_user(self) -> None:
         self.node("cache/put", key="salary", value={"text": "a secret value"}, through=True)
         self.open("cache/salary")

@@ -37,9 +37,9 @@ const FILES: &[(&str, &str)] = files! {
     "views/cache.js" "views/causes.js" "views/changes.js" "views/dead-letters.js" "views/events.js"
     "views/finished.js" "views/incidents.js" "views/jobs.js" "views/key.js" "views/locks.js" "views/losses.js"
     "views/message.js" "views/messages.js" "views/nodes.js" "views/overview.js" "views/policy.js"
-    "views/queue-actions.js" "views/queue.js" "views/queues.js" "views/record.js" "views/schedules.js"
-    "views/sign-in.js" "views/steps.js" "views/task.js" "views/timeline.js" "views/topics.js" "views/tree.js"
-    "views/verdict.js" "views/waits.js" "views/workers.js"
+    "views/queue-actions.js" "views/queue.js" "views/queues.js" "views/record.js" "views/reruns.js"
+    "views/schedules.js" "views/sign-in.js" "views/steps.js" "views/task.js" "views/timeline.js" "views/topics.js"
+    "views/tree.js" "views/verdict.js" "views/waits.js" "views/workers.js"
 };
 
 /// One tag for all files, because they belong together.

@@ -173,10 +173,12 @@ type Changed = { messages: number; next?: string };
 type Sent = { id: number; partition?: number };
 
 type JobLink = { queue: string; id: number };
-type JobFilter = Partial<Record<"queue" | "unique" | "task" | "state" | "text" | "schedule", string>> & {
+type JobFilter = Partial<Record<"queue" | "unique" | "task" | "state" | "text" | "schedule" | "tenant", string>> & {
   ids?: number[];
   since_ms?: number;
   until_ms?: number;
+  ended_since_ms?: number;
+  ended_until_ms?: number;
   roots?: boolean;
   parent?: JobLink;
 };
@@ -202,7 +204,7 @@ type JobSummary = JobLink & {
   withheld: string[];
 };
 type Period = { began_ms?: number; ended_ms?: number };
-type AttemptRecord = Period & { worker?: string; outcome: string; error?: string; traceback?: string };
+type AttemptRecord = Period & { worker?: string; outcome: string; error?: string; traceback?: string; log?: string };
 type StepRecord = Period & { name: string; kind: string; state: string; value?: string; failures?: number; job?: JobLink };
 type JobRecord = JobSummary & {
   summary: string;
@@ -214,8 +216,19 @@ type JobRecord = JobSummary & {
   earlier: JobLink[];
 };
 type JobShown = { job?: JobRecord; complete_since_ms: number };
+/** Where a search may have missed a match, on this page or those before it. */
+type Unsearched = { jobs: number; groups: number };
 /** A page of jobs. lib/jobs.js adds the time of its requests so far, and whether it `goesOn` with another. */
-type JobListing = { jobs: JobSummary[]; next?: string; complete_since_ms: number; tookMs: number; goesOn: boolean };
+type JobListing = {
+  jobs: JobSummary[];
+  next?: string;
+  complete_since_ms: number;
+  unsearched?: Unsearched;
+  tookMs: number;
+  goesOn: boolean;
+};
+type Rerun = { job: JobLink; duplicate?: boolean; given_up?: boolean };
+type Reruns = { count: number; sent: number; given_up: number; refused: number; first_refusal?: string };
 type ChildCounts = Record<"members" | "sent" | "unfinished" | "dead" | "done", number>;
 /** A job or a map in a tree, as a queue knows it. */
 type ChildJob = JobLink & {
@@ -360,6 +373,8 @@ type Answers = {
   "queue/cancel-move": { moved: number };
   "job/search": JobListing;
   "job/show": JobShown;
+  "job/rerun": Rerun;
+  "job/rerun-all": Reruns;
   "job/tasks": { since_ms: number; now_ms: number; every_ms: number; tasks: { task: string; samples: TaskSample[] }[] };
   "job/retention": { keep_ms: number; messages: boolean; values: boolean };
   "job/workers": { workers: WorkerProcess[]; more: boolean };

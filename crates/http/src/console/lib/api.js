@@ -3,6 +3,8 @@
 
 /** Longer than a node's own deadline, so that its error arrives. */
 const ANSWER_MS_MAX = 15_000;
+/** A node sends up to 10,000 jobs again in one request, one after the other. */
+const RERUN_ALL_MS_MAX = 600_000;
 const TOKEN = "trine-token";
 
 export class ApiError extends Error {
@@ -71,7 +73,7 @@ export function setToken(text) {
  */
 export async function call(route, request, bearer = token(), signal) {
   const timeLimit = new AbortController();
-  setTimeout(() => timeLimit.abort(), ANSWER_MS_MAX);
+  setTimeout(() => timeLimit.abort(), route === "job/rerun-all" ? RERUN_ALL_MS_MAX : ANSWER_MS_MAX);
   const askedMs = Date.now();
   let response, answer;
   try {

@@ -90,6 +90,7 @@ async function extended(page, filter, size) {
     jobs,
     next: found.next,
     complete_since_ms: Math.max(page.complete_since_ms, found.complete_since_ms),
+    unsearched: found.unsearched,
     tookMs,
     goesOn: !!found.next && jobs.length < size && tookMs < SEARCH_MS_MAX,
   };

@@ -54,7 +54,7 @@ export const field = (label, control, hint) => h("label.field", h("span", label)
 
 /**
  * Asks before an action. An error leaves the question open.
- * @param {{ title: string, text: Child, fields?: Child, verb: string, destroys?: boolean }} question
+ * @param {{ title: string, text: Child, fields?: Child, verb?: string, destroys?: boolean }} question Without a verb, the user can only go back.
  * @param {(values: Record<string, string>) => Promise<Done>} action Gets the fields by name, and returns what it has done: nothing if it asks again.
  */
 export function ask({ title, text, fields, verb, destroys }, action) {
@@ -72,7 +72,7 @@ export function ask({ title, text, fields, verb, destroys }, action) {
         h(
           "footer",
           h("button.button", { type: "button", onclick: closeDialog, autofocus: destroys }, "Go back"),
-          h("button.button", { class: destroys ? "destroys" : "primary", "aria-disabled": isBusy && "true" }, verb),
+          verb && h("button.button", { class: destroys ? "destroys" : "primary", "aria-disabled": isBusy && "true" }, verb),
         ),
       ),
     ]);

@@ -1,8 +1,9 @@
 // What the views of jobs share: the badge of a state, links, the table of a search, and how far back the history goes.
 
 import { h } from "../lib/dom.js";
-import { count, duration, instant, visible } from "../lib/format.js";
+import { count, counted, duration, instant, visible } from "../lib/format.js";
 import { jobHref, jobKey, jobName } from "../lib/jobs.js";
+import { here } from "../lib/route.js";
 import { badge, empty, loaded, moment, notice, progress } from "./basics.js";
 import { pager, table } from "./table.js";
 
@@ -30,6 +31,15 @@ export const jobLink = (job) => h("a", { href: jobHref(job) }, `Job ${job.id} of
 /** @param {number} sinceMs */
 export const completeness = (sinceMs) =>
   sinceMs ? `The history is complete for jobs sent since ${instant(sinceMs)}.` : "The history is complete.";
+
+/** @param {Unsearched} unsearched */
+const unsearchedNotice = ({ jobs, groups }) =>
+  notice(
+    "warning",
+    "This search may have missed jobs.",
+    jobs > 0 && ` The history lacks some or all of the arguments of ${counted(jobs, "job")} that may match.`,
+    groups > 0 && ` No answer came from ${counted(groups, "group")}, which may have earlier partitions of the queue.`,
+  );
 
 /** @param {Child} title */
 export const givenUpWarning = (title) =>
@@ -77,11 +87,15 @@ const COLUMNS = [
 export function jobList(label, state, none, omitted = []) {
   const columns = COLUMNS.filter(({ title }) => !omitted.includes(String(title)));
   /** @param {JobListing} page */
-  function draw({ jobs, goesOn, next, complete_since_ms }) {
+  function draw({ jobs, goesOn, next, complete_since_ms, unsearched }) {
+    const gaps = unsearched && unsearchedNotice(unsearched);
     const rows = jobs.length > 0 && table(label, columns, jobs, jobKey);
-    if (goesOn) return [rows, pager(h("span.underway", "Looking further back", progress("Search")), undefined)];
+    if (goesOn) return [gaps, rows, pager(h("span.underway", "Looking further back", progress("Search")), undefined)];
     const nothing = () => (next ? empty("search", "Nothing found so far", "“Next” goes on with older jobs.") : none());
-    return [rows || nothing(), pager(completeness(complete_since_ms), next)];
+    // "The history is complete" would contradict the notice.
+    const reach = complete_since_ms > 0 && `The history may lack jobs sent before ${instant(complete_since_ms)}.`;
+    const extent = unsearched ? reach : completeness(complete_since_ms);
+    return [gaps, rows || nothing(), (extent || next || here().query.after) && pager(extent, next)];
   }
   return loaded(state, draw, 5);
 }

@@ -12,12 +12,14 @@ import { card, empty, forbidden, heading } from "../parts/basics.js";
 import { field } from "../parts/dialog.js";
 import { icon } from "../parts/icons.js";
 import { jobList } from "../parts/jobs.js";
+import { rerunAllButton } from "./reruns.js";
 
 const PAGE = 25;
 const NAMES = { unique: "Unique key or Celery id", id: "Id" };
 const STATES = "waiting delayed running finished done failed dead retried acknowledged cancelled replaced removed moved".split(" ");
 /** The criteria that links of other views bring along. */
 const SCOPES = ["queue", "task", "schedule", "parent"];
+const TIMES = { since: "Sent since", until: "Sent before", ended_since: "Ended since", ended_until: "Ended before" };
 
 /** What the search can go by. A text or a task tells what is in a body. */
 const fields = () => (may("queue:take") ? { text: "Text", ...NAMES, task: "Task" } : NAMES);
@@ -36,7 +38,7 @@ export function jobsView() {
 }
 
 function results() {
-  const { find, queue, task, schedule, state, since, until, parent, roots, after } = here().query;
+  const { find, queue, task, schedule, state, tenant, since, until, ended_since, ended_until, parent, roots, after } = here().query;
   const by = chosenField();
   // Up to 15 digits are exact as a number.
   if (find && by === "id" && !/^[1-9]\d{0,14}$/.test(find))
@@ -47,17 +49,22 @@ function results() {
     task,
     schedule,
     state,
+    tenant,
     parent: parentOf(parent),
     since_ms: msOf(since),
     until_ms: msOf(until),
+    ended_since_ms: msOf(ended_since),
+    ended_until_ms: msOf(ended_until),
     ...(find ? sought : {}),
   };
   const isSearch = Object.values(filter).some(Boolean);
-  const found = foundJobs({ ...filter, roots: roots && !filter.parent ? true : undefined, after }, PAGE, !isSearch && !after);
+  const criteria = { ...filter, roots: roots && !filter.parent ? true : undefined };
+  const found = foundJobs({ ...criteria, after }, PAGE, !isSearch && !after);
   const title = isSearch ? "Found jobs" : "Latest jobs";
   const other = after ? "further " : "";
   const none = () => empty("search", isSearch ? `No ${other}job matches` : `No ${other}jobs`, whatIsKept(queue));
-  return card(title, ["newest first", !filter.parent && rootsSwitch(!!roots)], jobList(title, found, none));
+  const rerunAll = isSearch && !!found.data?.jobs.length && rerunAllButton(criteria);
+  return card(title, ["newest first", !filter.parent && rootsSwitch(!!roots), rerunAll], jobList(title, found, none));
 }
 
 /**
@@ -125,8 +132,9 @@ function select(name, options, chosen) {
 /** @param {Event & { target: HTMLFormElement }} event */
 function submit(event) {
   event.preventDefault();
-  const { find, by, state, since, until } = /** @type {Record<string, string>} */ (Object.fromEntries(new FormData(event.target)));
-  const address = withQuery({ find: find.trim(), by: by === "text" ? undefined : by, state, since: utcTime(since), until: utcTime(until) });
+  const { find, by, state, tenant, ...others } = /** @type {Record<string, string>} */ (Object.fromEntries(new FormData(event.target)));
+  const times = Object.fromEntries(Object.keys(TIMES).map((name) => [name, utcTime(others[name])]));
+  const address = withQuery({ find: find.trim(), by: by === "text" ? undefined : by, state, tenant: tenant.trim(), ...times });
   if (address === location.hash) refresh();
   else replace(address);
 }
@@ -157,8 +165,11 @@ function searchForm() {
       "div.criteria",
       field("Find by", select("by", Object.entries(fields()), by)),
       field("State", select("state", states, query.state ?? "")),
-      field("Sent since", timeInput("since")),
-      field("Sent before", timeInput("until")),
+      field(
+        "Tenant",
+        h("input", { name: "tenant", value: query.tenant ?? "", placeholder: "Any", spellcheck: "false", autocapitalize: "off" }),
+      ),
+      Object.entries(TIMES).map(([name, label]) => field(label, timeInput(name))),
     ),
     scopes.length > 0 && h("div.actions", scopes),
   );

@@ -19,6 +19,7 @@ import { followedStream, streamCard } from "./events.js";
 import { endOf, finishedJobs } from "./finished.js";
 import { jobButtons, signalButton } from "./queue-actions.js";
 import { celeryLink, relativesCard, withheldRemark } from "./record.js";
+import { rerunButton, rerunNotice } from "./reruns.js";
 import { dueIn, openWaits, steps } from "./steps.js";
 import { timelineCard } from "./timeline.js";
 import { familyOf, holdupNotice, treeCard } from "./tree.js";
@@ -79,9 +80,10 @@ export function messageView(queue, id) {
         [queue, href(["queues", queue], { state })],
       ],
       badges: state ? badge(STATES[state], state) : end && !awaitsHistory && outcome(end),
-      actions: state &&
-        shown.data &&
-        !shown.data.moved_to && [signalButton(queue, id, shown.data), jobButtons(queue, { id, task }, state, "")],
+      actions: [
+        (!state || state === "dead") && record && rerunButton(record),
+        state && shown.data && !shown.data.moved_to && [signalButton(queue, id, shown.data), jobButtons(queue, { id, task }, state, "")],
+      ],
     }),
     loaded(
       awaitsHistory ? { ...shown, data: undefined } : shown,
@@ -89,6 +91,7 @@ export function messageView(queue, id) {
         looping?.id === id &&
           notice("bad", "It fails again and again. ", h("span.muted", "It has no limit of attempts."), h("p", h("code", looping.reason))),
         !state && record?.recorded ? endNotice(record) : stateNotice(job, ended, history?.data),
+        record && rerunNotice(record),
         holdupNotice({ queue, id }, job),
         state && record?.given_up && givenUpWarning("Its caller has given this job up."),
         history?.error && historyTrouble(history.error),

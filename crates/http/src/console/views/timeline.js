@@ -59,16 +59,17 @@ export function timelineCard(job, hasSteps) {
 /** @param {JobRecord} job @returns {Entry[]} */
 function attemptEntries({ attempts, state }) {
   let number = 0;
-  return attempts.map(({ worker, outcome, error, traceback, began_ms, ended_ms }, index) => {
+  return attempts.map(({ worker, outcome, error, traceback, log, began_ms, ended_ms }, index) => {
     // A job leaves its worker for each wait, and comes back without using up an attempt.
     const isResumed = attempts[index - 1]?.outcome === "waited";
     if (!isResumed) number++;
     // If some attempts are left out, the numbers of the later ones are unknown.
     const name = attempts.length < ATTEMPTS_MAX ? `Attempt ${number}` : "Attempt";
-    const open = index === attempts.length - 1 && state !== "done";
+    const isLast = index === attempts.length - 1;
     const body = [
       error && h("p", h("code", failureText(error))),
-      traceback && h("details", { open }, h("summary", "Traceback"), block(traceback)),
+      traceback && h("details", { open: isLast && state !== "done" }, h("summary", "Traceback"), block(traceback)),
+      log && h("details", { open: isLast }, h("summary", "Log"), block(log)),
     ];
     const title = isResumed ? `${name}, resumed` : name;
     return { key: `attempt ${index}`, kind: "attempt", title, about: worker, state: outcome, began_ms, ended_ms, body };

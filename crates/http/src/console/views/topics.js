@@ -183,7 +183,9 @@ function subscribe(topic) {
 
 /** @param {string} topic @param {Subscription} line */
 function unsubscribe(topic, { queue, backlog, temporary }) {
-  const own = temporary ? "The queue is temporary, so its own messages are removed too." : "The queue keeps what it has got.";
+  const own = temporary
+    ? "The queue is temporary, so its own messages and its history are removed too."
+    : "The queue keeps what it has got.";
   ask(
     {
       title: `Unsubscribe ${queue} from ${topic}?`,
