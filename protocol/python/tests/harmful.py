@@ -7,6 +7,7 @@ import contextlib
 import ctypes
 import faulthandler
 import fcntl
+import logging
 import multiprocessing
 import os
 import re
@@ -24,12 +25,16 @@ import trine
 import trine.sync
 from trine._client import connection
 from trine._leases import guards
-from trine.worker import attempt
+from trine.worker import attempt, deaths
 
 t = trine.sync.connect(os.environ.get("TRINE_ADDRESSES") or "127.0.0.1:1")
 QUEUE = os.environ.get("TEST_QUEUE", "test")
 leaked: list[bytes] = []
 attempt.RETRY_WAIT_S = float(os.environ.get("TEST_RETRY_WAIT_S", attempt.RETRY_WAIT_S))
+# With this variable, the hook for dead jobs takes that long, and no job starts before it has ended.
+HOOK_S = float(os.environ.get("TEST_HOOK_S", "0"))
+if HOOK_S:
+    deaths.HEAD_START_S = 600
 
 
 def note(*words: object) -> None:
@@ -60,6 +65,7 @@ async def stopped() -> None:
 @t.on_dead
 def dead(job: trine.sync.Job, task: str, error: BaseException) -> None:
     if isinstance(error, trine.Dead):
+        time.sleep(HOOK_S)
         note("dead", task, *job.json()["args"], error.hint)
         note("hook", os.getpid())
 
@@ -172,6 +178,12 @@ HARM: dict[str, tuple[Callable[[], object], str]] = {
 def harm(job: trine.sync.Job, kind: str) -> object:
     note("harm", kind, job.attempt, os.getpid())
     return HARM[kind][0]()
+
+
+@t.task(queue=QUEUE, name="talk", timeout=1)
+def talk(kind: str) -> object:
+    logging.getLogger("shop").info("before %s", kind)
+    return HARM[kind][0]() if kind in HARM else None
 
 
 @t.task(queue=QUEUE, name="overrun", timeout=1)

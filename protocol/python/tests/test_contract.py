@@ -24,10 +24,13 @@ def as_sent(value: Any) -> Any:
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.Dequeue, wire.ChangeMessages, wire.EnqueueOptions)
     others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.JobSent, wire.Profile)
     with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms, wire.StepLine, wire.StepEntry, wire.JobRun, wire.JobRecord)
-    with_history = (wire.SearchMessages, wire.JobBrief, wire.JobFilter)
+    with_history = (wire.SearchMessages, wire.JobBrief, wire.EraseHistory, wire.AttemptReport, wire.AttemptRecord, wire.JobsFound)
     with_a_flag = (wire.ShowJob, wire.WriteKey)
     if isinstance(value, wire.DeclareTopic) and value.refuse_unrouted is None:
         return (value.topic,)
+    if isinstance(value, wire.JobFilter):  # It has all fields of feature level 7, or none.
+        level_7_at = value._fields.index("lineage")
+        return value if any(value[level_7_at:]) else value[:level_7_at]
     if isinstance(value, (*growing, *others, *requests, *with_steps, *with_history, *with_a_flag)):
         counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 3, wire.JobShown: 4, wire.ScheduleLine: 2, wire.EnqueueBatch: 2}
         for _ in range(counts.get(type(value), 1)):

@@ -9,17 +9,23 @@ import os
 import signal
 import threading
 from collections.abc import Generator
+from contextlib import AbstractContextManager
 from typing import Any
 from unittest import mock
 
 import trine
 import trine.sync
 from trine import errors, wire
-from trine.worker import deaths
+from trine.worker import deaths, keeper
+from trine.worker.child import Child
+from trine.worker.history import peek_delivery
+from trine.worker.metrics import Metrics
+from trine.worker.supervisor import Supervisor
 
 from .cluster import intercepted, needs_nodes, until
 from .test_harm import WithHarm
 from .test_outcomes import WithWorker, raising
+from .test_processes import PACKAGE
 
 Around = Generator[None, Any, None]
 NAME: contextvars.ContextVar[str] = contextvars.ContextVar("name", default="")
@@ -187,12 +193,73 @@ class DeadJobs(WithWorker):
 
 @needs_nodes
 class DeadJobsOfProcesses(WithHarm):
+    ARGUMENTS = ("tests.harmful:t", "--concurrency", "1", "--log-level", "error")
+
+    def environment(self) -> AbstractContextManager[object]:
+        import_path = f"{PACKAGE / 'src'}{os.pathsep}{PACKAGE}"
+        return mock.patch.dict(os.environ, TEST_NOTES=str(self.file), TEST_QUEUE=self.queue, PYTHONPATH=import_path)
+
+    async def assert_hook(self, task: str, kind: str, reason: str) -> None:
+        """Sends a job that dies, and expects one more call of the hook."""
+        earlier = len(self.notes("dead"))
+        sent = await self.call(task, kind)
+        # A timeout does not count while a node is slow, so the job may need several processes.
+        with self.assertRaises(trine.Dead):
+            await self.t.queue(self.queue).result(sent, timeout=180)
+        await until(lambda: len(self.notes("dead")) > earlier)
+        self.assertEqual([words[:3] for words in self.notes("dead")[earlier:]], [[task, kind, reason]])
+
+    async def assert_hook_with_supervisor_here(self) -> None:
+        supervisor = Supervisor(self.ARGUMENTS, 1, 1, None, reload=False)
+        with self.environment(), self.assertLogs("trine.worker", "ERROR") as logged:
+            running = asyncio.create_task(supervisor.run())
+            try:
+                await self.assert_hook("harm", "segfault", "ProcessDied:")
+            finally:
+                supervisor.stop()
+                await running
+        self.assertIn("dead", [line.split(":")[2].split()[0] for line in logged.output])
+
     async def test_the_next_process_calls_the_hook_after_a_crash_or_a_timeout(self) -> None:
-        await self.call("harm", "segfault")
-        await self.call("overrun", "hang")
         await self.work("--concurrency", "1", "--grace", "0.1")
-        await until(lambda: len(self.notes("dead")) == 2)
-        self.assertEqual([words[:3] for words in self.notes("dead")], [["harm", "segfault", "ProcessDied:"], ["overrun", "hang", "TimeoutError:"]])
+        await self.assert_hook("harm", "segfault", "ProcessDied:")
+        await self.assert_hook("overrun", "hang", "TimeoutError:")
+
+    async def test_the_next_crash_does_not_cut_the_hook_short(self) -> None:
+        await self.call("harm", "segfault")
+        await self.call("harm", "os._exit")
+        with mock.patch.dict(os.environ, TEST_HOOK_S="0.2"):
+            await self.work("--concurrency", "1")
+        await until(lambda: len(self.notes("harm")) == 2)
+        self.assertEqual([words[0] for words in self.notes("dead")[:1]], ["harm"])
+
+    async def test_the_hook_is_called_if_the_report_outlasts_the_start_of_the_next_process(self) -> None:
+        with mock.patch.object(keeper, "REPORTS_S", 0):
+            await self.assert_hook_with_supervisor_here()
+
+    async def test_the_hook_gets_the_body_despite_an_outage(self) -> None:
+        failures = [errors.NoLeader("an election")]
+
+        async def peek(*args: Any) -> wire.PeekedMessage | None:
+            if failures:
+                raise failures.pop()
+            return await peek_delivery(*args)
+
+        with mock.patch.object(keeper, "peek_delivery", peek):
+            await self.assert_hook_with_supervisor_here()
+
+    async def test_a_process_that_ends_leaves_the_deaths_that_come_too_late_to_the_next(self) -> None:
+        body = b'{"args": []}'
+        early, late = (deaths.Death(self.queue, wire.Delivery(1, 1, 1, body), task, "why") for task in ("early", "late"))
+        child = Child(1, [], lambda _: self.t.caller, Metrics(0))
+        with self.environment():
+            await child.start(self.ARGUMENTS, None, 0, cache_bytecode=False)
+        child.send_deaths([early])
+        child.stop(1, 60)
+        await until(lambda: self.notes("stop"))
+        child.send_deaths([late])
+        await child.settle(await child.wait(), has_successor=False)
+        self.assertEqual((self.notes("dead"), child.unannounced_deaths), ([["early", "why"]], [late]))
 
     async def test_a_supervisor_that_stops_starts_a_process_for_the_hook(self) -> None:
         await self.call("neighbour", 7)

@@ -327,6 +327,7 @@ class Trine(Scoped[None]):
         timeout: Duration | None = None,
         keep: Duration | None = None,
         ignore_unknown_fields: bool = False,
+        logs: bool | None = None,
         **options: Unpack[JobOptions],
     ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
@@ -337,6 +338,7 @@ class Trine(Scoped[None]):
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         ignore_unknown_fields: Drops the keyword arguments that the function does not take, and the fields that a dataclass lacks.
             Otherwise the worker leaves such a job to a newer worker.
+        logs: Whether the history of a job keeps the last 8 KiB that each attempt logs through `logging`. By default the worker decides.
         options: How it is sent. Unless they or its queue say otherwise, it is tried 10 times, after waits that double from a second to ten
             minutes. `unique` is a format with parameters, such as `"digest:{user}"`.
 
@@ -358,7 +360,7 @@ class Trine(Scoped[None]):
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             send_options = checked(options, JobOptions)
-            settings = TaskSettings(queue, name or name_of(function), timeout, send_options, keep, ignore_unknown_fields)
+            settings = TaskSettings(queue, name or name_of(function), timeout, send_options, keep, ignore_unknown_fields, logs)
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")
             task: Task[Any, Any, Any] = Task(self.caller, function, settings)
@@ -384,6 +386,7 @@ class Trine(Scoped[None]):
         name: str = "",
         timeout: Duration | None = None,
         keep: Duration | None = None,
+        logs: bool | None = None,
         **options: Unpack[Options],
     ) -> Decorator:
         """Makes a task that the cluster sends once for each fire time of a schedule, however many workers run. The workers put the schedule.
@@ -401,7 +404,7 @@ class Trine(Scoped[None]):
         """
         if not isinstance(cron, str):
             raise TypeError('`cron` needs its fire times, as in @t.cron("0 7 * * MON") or @t.cron(every=300)')
-        make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, **checked(options))
+        make: Callable[[Any], Task[Any, Any, Any]] = self.task(queue=queue, name=name, timeout=timeout, keep=keep, logs=logs, **checked(options))
         window = window_of(start, end, jitter)
         zone = zone_of(tz, timezone)
 
@@ -474,7 +477,7 @@ class Trine(Scoped[None]):
         its own thread.
 
         If the job ended with its process, the successor calls the hooks. The supervisor starts a process for this purpose if need be, even
-        during a shutdown.
+        during a shutdown. A new process gives those calls up to a second before it takes jobs, which may crash it too.
 
         A hook is called at most once each time a job dies. No hook is called when the cluster marks a job dead without a worker being
         involved:

@@ -1440,7 +1440,7 @@ class Trine(ScopedTwin):
         return answer
 
     def task(
-        self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, ignore_unknown_fields: bool=False, **options: Unpack[JobOptions]
+        self, *, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, ignore_unknown_fields: bool=False, logs: bool | None=None, **options: Unpack[JobOptions]
     ) -> Decorator:
         """Makes a task of a function: `send` sends it to a queue, and a worker runs it.
 
@@ -1450,6 +1450,7 @@ class Trine(ScopedTwin):
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         ignore_unknown_fields: Drops the keyword arguments that the function does not take, and the fields that a dataclass lacks.
             Otherwise the worker leaves such a job to a newer worker.
+        logs: Whether the history of a job keeps the last 8 KiB that each attempt logs through `logging`. By default the worker decides.
         options: How it is sent. Unless they or its queue say otherwise, it is tried 10 times, after waits that double from a second to ten
             minutes. `unique` is a format with parameters, such as `"digest:{user}"`.
 
@@ -1466,11 +1467,11 @@ class Trine(ScopedTwin):
         With or without OpenTelemetry, a job passes its `traceparent` and `tracestate` headers on to the messages that it sends, if they fit
         within the limits on headers.
         """
-        answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, keep=keep, ignore_unknown_fields=ignore_unknown_fields, **options))
+        answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, keep=keep, ignore_unknown_fields=ignore_unknown_fields, logs=logs, **options))
         return answer
 
     def cron(
-        self, cron: str='', *, every: Duration | None=None, tz: str='', timezone: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, **options: Unpack[Options]
+        self, cron: str='', *, every: Duration | None=None, tz: str='', timezone: str='', start: datetime | None=None, end: datetime | None=None, jitter: Duration=0, catch_up: bool=True, skip_if_unfinished: bool=False, queue: str='tasks', name: str='', timeout: Duration | None=None, keep: Duration | None=None, logs: bool | None=None, **options: Unpack[Options]
     ) -> Decorator:
         """Makes a task that the cluster sends once for each fire time of a schedule, however many workers run. The workers put the schedule.
 
@@ -1485,7 +1486,7 @@ class Trine(ScopedTwin):
         skip_if_unfinished: Skips a fire time while the last job is unfinished.
         name: The name of the task and of its schedule. This and the remaining arguments are those of `task`.
         """
-        answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, timezone=timezone, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, **options))
+        answer: Decorator = self._wrap(self._it.cron(cron, every=every, tz=tz, timezone=timezone, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, queue=queue, name=name, timeout=timeout, keep=keep, logs=logs, **options))
         return answer
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:
@@ -1541,7 +1542,7 @@ class Trine(ScopedTwin):
         its own thread.
 
         If the job ended with its process, the successor calls the hooks. The supervisor starts a process for this purpose if need be, even
-        during a shutdown.
+        during a shutdown. A new process gives those calls up to a second before it takes jobs, which may crash it too.
 
         A hook is called at most once each time a job dies. No hook is called when the cluster marks a job dead without a worker being
         involved:

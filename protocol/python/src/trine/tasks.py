@@ -59,6 +59,7 @@ class Settings(NamedTuple):
     options: JobOptions
     keep: Duration | None = None
     ignore_unknown_fields: bool = False
+    logs: bool | None = None
 
 
 def name_of(function: Callable[..., object]) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+import math
 import secrets
 import time
 from collections import deque
@@ -20,7 +21,8 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from .._client.client import Caller
-from .._client.connection import Request
+from .._client.connection import Request, corked
+from .._client.levels import needs_upgrade
 from .._runtime.background import detached
 from .._runtime.within import within
 from ..errors import NotDone, TrineError
@@ -33,10 +35,14 @@ VERSION = "0.6.0"
 ANNOUNCE_S = 5.0
 # Reports wait this long for others, because each request is a commit.
 GATHER_S = 0.1
-# Beyond this, the oldest reports are dropped. With the longest tracebacks, they take about 35 MiB.
+# Beyond this, the oldest reports are dropped. With the longest tracebacks and logs, they take about 70 MiB.
 WAITING_MAX = 4096
 # The reports that are sent at the same time. Their requests share a sync, and leave room for those of the jobs.
 ROUND_MAX = 8 * wire.REPORTS_MAX
+# While this many flushes have no answer, further reports wait for the next round.
+FLUSHES_MAX = 8
+# After a cluster has refused logs for its feature level, it gets none for this long.
+WITHOUT_LOGS_S = 60.0
 # How long the death of a job waits for its report.
 AHEAD_S = 1.0
 # How long the last reports may delay the end of a worker.
@@ -73,6 +79,9 @@ class Reporting:
         self._has_news = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
+        self._wants_flush = False
+        self._flushes: set[asyncio.Task[None]] = set()
+        self._without_logs_until = -math.inf
 
     def start(self, activity: Callable[[], Activity]) -> None:
         """Further calls do nothing."""
@@ -86,10 +95,23 @@ class Reporting:
         if self._loop and not self._has_news.is_set():
             self._loop.call_soon_threadsafe(self._has_news.set)
 
+    def add_beside_outcome(self, queue: str, report: wire.AttemptReport) -> None:
+        """Takes a report that the next `flush` sends, so that it shares a sync of the node's disk with its job's outcome."""
+        self._wants_flush = True
+        self.add(queue, report)
+
+    def flush(self) -> None:
+        if self._wants_flush and len(self._flushes) < FLUSHES_MAX:
+            self._wants_flush = False
+            for batch in self._take_batches():
+                sending = detached(self._send_corked(batch))
+                self._flushes.add(sending)
+                sending.add_done_callback(self._flushes.discard)
+
     async def send_ahead(self, queue: str, report: wire.AttemptReport) -> None:
         """Sends the report on an attempt that its job will die of. Only before that is the traceback sure to be stored with the job."""
         with suppress(asyncio.TimeoutError):
-            error = await within(self._try(queue, wire.ReportAttempts(queue, [report])), AHEAD_S)
+            error = await within(self._try_reports(queue, [report]), AHEAD_S)
             if not isinstance(error, NotDone):
                 return
         self.add(queue, report)
@@ -100,13 +122,15 @@ class Reporting:
         self._has_news.set()
         try:
             if self._tasks:
-                await asyncio.wait(self._tasks, timeout=STOP_S)
+                await asyncio.wait([*self._tasks, *self._flushes], timeout=STOP_S)
         finally:
             self.cancel()
 
     def cancel(self) -> None:
         while self._tasks:
             self._tasks.pop().cancel()
+        while self._flushes:
+            self._flushes.pop().cancel()
 
     async def _pause(self, seconds: float) -> None:
         with suppress(asyncio.TimeoutError):
@@ -132,14 +156,29 @@ class Reporting:
             by_queue.setdefault(waiting.queue, []).append(waiting)
         return [same[start : start + wire.REPORTS_MAX] for same in by_queue.values() for start in range(0, len(same), wire.REPORTS_MAX)]
 
+    async def _send_corked(self, batch: list[_Waiting]) -> None:
+        with corked():
+            await self._send(batch)
+
     async def _send(self, batch: list[_Waiting]) -> None:
         queue, now = batch[0].queue, time.monotonic()
         reports = [waiting.report._replace(ago_ms=elapsed_ms(now - waiting.ended_at)) for waiting in batch]
-        error = await self._try(queue, wire.ReportAttempts(queue, reports))
+        error = await self._try_reports(queue, reports)
         if isinstance(error, NotDone) and not self._stopping.is_set():
             # After an unknown outcome, a second report could count a task twice.
             self._waiting.extend(batch)
+            self._has_news.set()
             await self._pause(GATHER_S)
+
+    async def _try_reports(self, queue: str, reports: list[wire.AttemptReport]) -> TrineError | None:
+        """A cluster that is too old for logs gets the rest of the reports."""
+        if time.monotonic() >= self._without_logs_until:
+            error = await self._try(queue, wire.ReportAttempts(queue, reports))
+            if error is None or not needs_upgrade(error) or not any(report.log for report in reports):
+                return error
+            self._without_logs_until = time.monotonic() + WITHOUT_LOGS_S
+        rest = [report._replace(log="") for report in reports if report.traceback or report.outcome]
+        return await self._try(queue, wire.ReportAttempts(queue, rest)) if rest else None
 
     async def _keep_announcing(self, activity: Callable[[], Activity]) -> None:
         began_at = time.monotonic()

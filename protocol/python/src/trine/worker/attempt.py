@@ -39,6 +39,7 @@ from ..jobs.steps.known import KnownSteps
 from ..sync import Job as SyncJob
 from ..tasks import Task
 from ..values import UnknownField, UnknownMember
+from .attempt_log import AttemptLog
 from .deaths import why_dead
 from .execution import END_POLL_S, Execution, PackResult
 from .history import earlier_outcomes, has_ended_process, timeouts_in_a_row
@@ -112,6 +113,8 @@ class Attempt:
         self._task: Task[Any, Any, Any] | None = None
         self._message: Any = None
         self._execution: Execution | None = None
+        # Exists from the start of the function until the report, if the task or the worker asks for the lines.
+        self._log: AttemptLog | None = None
         # Exists while the function runs under a timeout.
         self._timer: asyncio.Handle | None = None
         self.begun = self._clock.now()
@@ -264,8 +267,11 @@ class Attempt:
             return
         reporter = self._pool.reporter
         with unguarded():  # The work is done, even if the worker runs in the body of a lock that is lost by now.
-            if self.verdict is not DONE and self._will_die(self.verdict) and (traceback := self._unreported_traceback(self.verdict)):
-                await self._pool.reporting.send_ahead(self.job.queue, traceback)
+            if self.verdict is not DONE and self._will_die(self.verdict):
+                if details := self._unreported_details(self.verdict):
+                    await self._pool.reporting.send_ahead(self.job.queue, details)
+            elif self._log and (details := self._unreported_details(self.verdict)):
+                self._pool.reporting.add_beside_outcome(self.job.queue, details)
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
         if self.job.claim.host and outcome in FINAL_OUTCOMES:
@@ -293,17 +299,23 @@ class Attempt:
         return not claim.outcome and (verdict.state is State.REJECTED or (verdict.is_failure and is_last))
 
     def _report_traceback(self, verdict: Verdict) -> None:
-        if report := self._unreported_traceback(verdict):
-            self._pool.reporting.add(self.job.queue, report)
+        if traceback := self._unreported_traceback(verdict):
+            self._pool.reporting.add(self.job.queue, wire.AttemptReport(self.job.claim.receipt, traceback))
 
-    def _unreported_traceback(self, verdict: Verdict) -> wire.AttemptReport | None:
+    def _unreported_details(self, verdict: Verdict) -> wire.AttemptReport | None:
+        """The traceback and the logged lines. None if there are neither."""
+        traceback = self._unreported_traceback(verdict)
+        lines = self._log.end() if self._log else ""
+        return wire.AttemptReport(self.job.claim.receipt, traceback, log=lines) if traceback or lines else None
+
+    def _unreported_traceback(self, verdict: Verdict) -> str:
         """The traceback of the failure, or else that of a step whose failure the function has caught. It is returned only once."""
         if self._is_traceback_reported or verdict.state is State.DECLINED:
-            return None
+            return ""
         claim = self.job.claim
         traceback = (verdict.traceback or claim.step_traceback) if verdict.error is None else traceback_of(verdict.error)
         self._is_traceback_reported = bool(traceback)
-        return wire.AttemptReport(claim.receipt, traceback) if traceback else None
+        return traceback
 
     async def _prepare(self) -> Report | None:
         """Keeps the job apart from others, as far as earlier crashes call for that. Returns None unless it has left this process."""
@@ -337,6 +349,9 @@ class Attempt:
         layers = Layers(middleware, self._job_for(task), task.name) if middleware else None
         execution = Execution(job.claim, self._call, pack_result, pool.journal, self.journal_slot, layers, pool.threads)
         self._execution = execution
+        if pool.collects_logs if task.settings.logs is None else task.settings.logs:
+            self._log = AttemptLog(functools.partial(pool.journal.note_log, self.journal_slot, self.entry))
+            execution.log_to(self._log)
 
         began = 0.0
         if self._timeout_s is not None:

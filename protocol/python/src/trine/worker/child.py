@@ -4,7 +4,8 @@
                -- a line for each `Death` of an earlier process -->
                -- `busy N` when the number of slots changes that the jobs of retired processes occupy -->
                <-- lines of JSON: `ready` with the settings for the cluster, `started` after the start hooks, `samples` of the metrics,
-                   `retiring` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
+                   `inherited` for each `Death` that it takes, `retiring` if it wants a successor, `ends_within` after the last job, and
+                   finally `ended` or `unfit`
 
 The exit code does not say whether the process has ended in order, because a task can choose any.
 
@@ -74,7 +75,10 @@ class Child:
         self._is_killed_for_timeout = False
         self._busy_elsewhere = 0
         self._scanning: asyncio.Task[None] | None = None
-        self._deaths_sent: list[Death] = []
+        # The deaths that were sent to the process, and for which it cannot have called the hooks.
+        self.unannounced_deaths: list[Death] = []
+        # How many of those it has taken. It calls their hooks once it has started.
+        self._deaths_taken = 0
 
     @property
     def was_ready(self) -> bool:
@@ -97,11 +101,6 @@ class Child:
     @property
     def is_ending(self) -> bool:
         return self.is_retiring or self._stops_sent > 0 or self._process.returncode is not None
-
-    @property
-    def unannounced_deaths(self) -> list[Death]:
-        """A process that has started may have called the hooks, and may have died of one, so its deaths are not passed on again."""
-        return [] if self.has_started else self._deaths_sent
 
     @property
     def is_idle(self) -> bool:
@@ -137,8 +136,7 @@ class Child:
         self._watching = asyncio.create_task(self._watch())
 
     def send_deaths(self, deaths: Sequence[Death]) -> None:
-        if not self.has_started:
-            self._deaths_sent += deaths
+        self.unannounced_deaths += deaths
         self._writer.write(b"".join(death.line() for death in deaths))
 
     def set_busy_elsewhere(self, slots: int) -> None:
@@ -222,7 +220,11 @@ class Child:
                 message = json.loads(line)
                 self._heard_at = time.monotonic()
                 self.samples = message.pop("samples", self.samples)
+                self._deaths_taken += message.pop("inherited", 0)
                 self.status |= message
+                if self.has_started:  # It may have called the hooks, and may die of one, so these deaths are not passed on again.
+                    del self.unannounced_deaths[: self._deaths_taken]
+                    self._deaths_taken = 0
                 if "ready" in message:
                     self._create_keeper(message["ready"])
                 if "ends_within" in message:  # A stop hook that hangs must not hold up the successor for ever.

@@ -143,6 +143,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--tls-dir", default="", metavar="PATH", help="file or directory with the worker's certificate and the cluster's CA")
     parser.add_argument("--log-format", choices=["text", "json"], default="text", help="how to write log lines, on standard error [default: text]")
     parser.add_argument("--log-level", choices=["debug", "info", "warning", "error"], default="info", help="the least to log [default: info]")
+    parser.add_argument("--logs", action="store_true", help="keep the last 8 KiB that each attempt logs in the history of its job")
     parser.add_argument("--supervisor", help=argparse.SUPPRESS)
     return parser
 
@@ -228,6 +229,7 @@ def _work_here(parser: argparse.ArgumentParser, options: argparse.Namespace, lin
             max_jobs=options.max_jobs,
             max_memory=options.max_memory,
             prune_schedules=options.prune_schedules,
+            logs=options.logs,
         )
         has_stuck_task = run(working, main_thread, exit_despite_task)
     except Exception as error:  # noqa: BLE001 - whatever a hook raises

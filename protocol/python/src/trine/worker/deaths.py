@@ -43,6 +43,8 @@ WAITING_BYTES_MAX = 128 * 1024 * 1024
 JOB_BYTES = 8192
 # A worker that ends waits this long for its hooks.
 END_S = 5.0
+# A new process waits this long for the hooks of its predecessor's jobs, because its first job may crash it too.
+HEAD_START_S = 1.0
 
 
 class Death(NamedTuple):
@@ -91,6 +93,8 @@ class Deaths:
         self.calls: set[asyncio.Task[None]] = set()
         # Set once the start hooks have run.
         self.may_begin = asyncio.Event()
+        # Set when the worker ends. It would wait for no further call.
+        self.is_finishing = False
 
     def inherit(self, death: Death) -> None:
         """Calls the hooks for a job of the previous process."""
@@ -108,7 +112,12 @@ class Deaths:
             self.calls.add(call)
             call.add_done_callback(self.calls.discard)
 
+    async def give_head_start(self) -> None:
+        if self.calls:
+            await self._clock.wait(list(self.calls), timeout=HEAD_START_S)
+
     async def finish(self) -> None:
+        self.is_finishing = True
         if not self.calls:
             return
         calls = list(self.calls)

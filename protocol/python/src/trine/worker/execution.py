@@ -29,6 +29,7 @@ from .._runtime.portal import Portal
 from ..jobs import Reject, Snooze, StepNotStored
 from ..jobs.claim import Claim
 from ..jobs.reasons import reason_of
+from .attempt_log import AttemptLog
 from .clock import Clock
 from .databases import close_broken_connections, close_old_connections, request_health_checks
 from .journal import Journal, State
@@ -79,6 +80,10 @@ class Execution:
         self._loop = asyncio.get_running_loop()
         self.verdict: asyncio.Future[Verdict] = self._loop.create_future()
         self.is_interrupted = False
+
+    def log_to(self, attempt_log: AttemptLog) -> None:
+        """Call it before `start`."""
+        self._context.run(attempt_log.begin)
 
     def start(self, *, is_async: bool) -> None:
         """Calls the function in the event loop, or in a thread."""

@@ -10,6 +10,8 @@ process died, and which are overdue while it is blocked.
 
 Each job has one fixed-size slot of the journal. The process writes all fields of a slot but the renewal, which belongs to the supervisor.
 There is no lock: the state is written last, so a reader that sees it also finds the fields that belong to it.
+
+After the slots, each has an area for the last lines that its job has logged. Only jobs that collect their lines touch that memory.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from typing import NamedTuple
 from .. import wire
 from .._client.codec import packer, unpack
 from ..jobs.reasons import cut
+from .attempt_log import KEPT_BYTES_MAX, text_of_log
 
 TASK_BYTES_MAX = 256
 SLOT_BYTES = 1280
@@ -39,6 +42,9 @@ _BEGUN = struct.Struct("d")
 _RENEWAL = struct.Struct("QQd")
 # The reason and the entry each begin with their length.
 _LENGTH = struct.Struct("H")
+# An area for lines begins with the id and token of their delivery, and their length.
+_LOG_HEAD = struct.Struct("QQH")
+_LOG_BYTES = _LOG_HEAD.size + KEPT_BYTES_MAX
 
 
 class State(enum.IntEnum):
@@ -103,7 +109,7 @@ class Journal:
         """Without a file, nobody else sees the journal."""
         # A job stays in the journal while it is reported, and the next one runs meanwhile.
         self.slots = 2 * concurrency
-        size = self.slots * SLOT_BYTES
+        size = self.slots * (SLOT_BYTES + _LOG_BYTES)
         if descriptor >= 0:
             os.ftruncate(descriptor, size)
         self._memory = mmap.mmap(descriptor, size)
@@ -139,6 +145,22 @@ class Journal:
     def note_emitted(self, slot: int) -> None:
         self._memory[slot * SLOT_BYTES + _EMITTED_AT] = True
 
+    def note_log(self, slot: int, entry: Entry, kept: bytes) -> None:
+        start = self._log_at(slot)
+        data = _LOG_HEAD.pack(entry.id, entry.token, len(kept)) + kept
+        self._memory[start : start + len(data)] = data
+
+    def log(self, slot: int, entry: Entry) -> str:
+        """The last lines of a delivery. Read them only after the end of the process."""
+        job_id, token, length = _LOG_HEAD.unpack_from(self._memory, self._log_at(slot))
+        if job_id != entry.id or token != entry.token:  # They are those of an earlier job in this slot.
+            return ""
+        start = self._log_at(slot) + _LOG_HEAD.size
+        return text_of_log(self._memory[start : start + length])
+
+    def _log_at(self, slot: int) -> int:
+        return self.slots * SLOT_BYTES + slot * _LOG_BYTES
+
     def note_renewal(self, slot: int, entry: Entry, sent: float) -> None:
         _RENEWAL.pack_into(self._memory, slot * SLOT_BYTES + _RENEWAL_AT, entry.id, entry.token, sent)
 
@@ -164,6 +186,10 @@ class Journal:
             (begun,) = _BEGUN.unpack_from(copy, _BEGUN_AT)
             reason = _read(copy, _REASON_AT).decode(errors="replace")
             yield Record(slot, State(copy[0]), entry, begun, self.renewed(slot, entry), reason, bool(copy[_OUTAGE_AT]), bool(copy[_EMITTED_AT]))
+
+    @property
+    def is_closed(self) -> bool:
+        return self._memory.closed
 
     def close(self) -> None:
         self._memory.close()

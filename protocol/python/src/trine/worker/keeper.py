@@ -18,23 +18,26 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from .. import wire
 from .._client.client import Caller
+from .._reporting.attempts import Reporting
 from .._runtime.clock import lease_time
 from .._runtime.within import within
 from ..errors import TrineError
 from ..jobs import Job, give_back
 from ..jobs.limits import Limits
+from ..jobs.outages import OUTAGE_ERRORS, through_outage
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
 from .attempt import CLEAN_UP_S, timeout_reason
 from .clock import Clock
 from .deaths import Death, why_dead
-from .history import in_flight, with_replaced
+from .history import peek_delivery, with_replaced
 from .intake import FRESH_FRACTION
 from .journal import Entry, Journal, Record, State
 from .logs import log_event
@@ -83,6 +86,7 @@ class Keeper:
         self._consumer = consumer
         self._journal = journal
         self._reporter = Reporter(caller, metrics, Clock())
+        self._reporting = Reporting(caller, consumer, "python")
         # The queue and id of each job whose renewal is in flight.
         self._renewing: set[tuple[str, int]] = set()
         # What the journal held when the process ended.
@@ -91,7 +95,13 @@ class Keeper:
         self._passed_on: set[DeliveryKey] = set()
         self.has_hooks = False
         # The jobs that `settle` has left dead, if the program has hooks for them.
-        self.deaths: list[Death] = []
+        self._deaths: list[Death] = []
+        self._on_death: Callable[[Death], None] = self._deaths.append
+
+    def take_deaths(self, on_later: Callable[[Death], None]) -> list[Death]:
+        """Call it after `settle`. on_later: Gets the jobs that die of the reports which go on in the background."""
+        self._on_death = on_later
+        return self._deaths
 
     def renew(self, record: Record, now: float) -> None:
         """Starts the renewal of a job, if one is due."""
@@ -106,7 +116,7 @@ class Keeper:
         sent = lease_time()
         try:
             await self._job(entry).claim.extend()
-            with suppress(ValueError):  # The journal is closed.
+            if not self._journal.is_closed:
                 self._journal.note_renewal(journal_slot, entry, sent)
         except TrineError:
             # The next attempt waits for a tenth of the visibility timeout.
@@ -207,7 +217,7 @@ class Keeper:
         for record in records:
             if record not in suspects and record not in earlier_suspects and record.state is not State.ABANDONED:
                 verdict = verdicts.get(record.slot, Verdict(State.UNFINISHED))
-                reports.append(self._report(record, verdict))
+                reports.append(self._report(record, verdict, self._journal.log(record.slot, record.entry)))
         await self._await_for_a_while(reports)
 
         interrupted = []
@@ -232,7 +242,8 @@ class Keeper:
             log_event("cannot report the jobs of a process yet", logging.ERROR)
             self.caller.spawn(asyncio.wait([sending]))
 
-    async def _report(self, record: Record, verdict: Verdict) -> None:
+    async def _report(self, record: Record, verdict: Verdict, lines: str) -> None:
+        """lines: What the attempt has logged, if it has collected that."""
         entry = record.entry
         job = self._job(entry._replace(taken=record.renewed))
         job.claim.has_met_outage = record.has_met_outage
@@ -240,7 +251,9 @@ class Keeper:
         message = None
         may_die = verdict.state not in (State.DONE, State.UNFINISHED)
         if self.has_hooks and may_die:
-            message = await in_flight(self.caller, entry.queue, entry.id, entry.token)
+            message = await self._read_message(job)
+        if lines:
+            await self._reporting.send_ahead(entry.queue, wire.AttemptReport(job.claim.receipt, log=lines))
 
         outcome, verdict = await self._reporter.report(job, verdict)
         if self.has_hooks:
@@ -249,8 +262,8 @@ class Keeper:
                 delivery = job.claim.delivery
                 if message:
                     delivery = delivery._replace(body=message.body, attributes=message.attributes)
-                self.deaths.append(Death(entry.queue, delivery, entry.task, reason))
-        with suppress(ValueError):  # The journal is closed.
+                self._on_death(Death(entry.queue, delivery, entry.task, reason))
+        if not self._journal.is_closed:
             self._journal.mark(record.slot, State.FREE)
 
         # The process may have sent this very report.
@@ -262,6 +275,17 @@ class Keeper:
         has_begun = record.state >= State.RUNNING and record.begun >= entry.taken
         seconds = lease_time() - record.begun if has_begun else 0.0
         self._reporter.record(entry.task, outcome, verdict, seconds, job_fields)
+
+    async def _read_message(self, job: Job) -> wire.PeekedMessage | None:
+        """Waits for the end of an outage, as the report has to."""
+        peek = partial(peek_delivery, self.caller, job.queue, job.id, job.token)
+        with suppress(TrineError):
+            try:
+                return await peek()
+            except OUTAGE_ERRORS:
+                job.claim.has_met_outage = True
+                return await through_outage(peek)
+        return None
 
     def _job(self, entry: Entry) -> Job:
         delivery = wire.Delivery(entry.id, entry.token, entry.attempt, b"")

@@ -58,13 +58,23 @@ class Lines(logging.Formatter):
         self._as_json = as_json
 
     def format(self, record: logging.LogRecord) -> str:
-        created = datetime.fromtimestamp(record.created, timezone.utc)
-        timestamp = created.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        fields = _fields_of(record)
+        timestamp = _timestamp_of(record)
+        fields = _fields_of(record, JOB_FIELDS.get() or {})
         traceback = self.formatException(record.exc_info) if record.exc_info else ""
         if self._as_json:
             return _json_line(record, timestamp, fields, traceback)
         return _text_lines(record, timestamp, fields, traceback)
+
+
+def attempt_line(record: logging.LogRecord) -> str:
+    """A record for the history of its job, which needs none of the job's fields."""
+    traceback = logging.Formatter().formatException(record.exc_info) if record.exc_info else ""
+    return _text_lines(record, _timestamp_of(record), _fields_of(record, {}), traceback) + "\n"
+
+
+def _timestamp_of(record: logging.LogRecord) -> str:
+    created = datetime.fromtimestamp(record.created, timezone.utc)
+    return created.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _message_of(record: logging.LogRecord) -> str:
@@ -74,9 +84,9 @@ def _message_of(record: logging.LogRecord) -> str:
     return record.getMessage()
 
 
-def _fields_of(record: logging.LogRecord) -> dict[str, Any]:
+def _fields_of(record: logging.LogRecord, job_fields: dict[str, Any]) -> dict[str, Any]:
     """Those of the job, and those of `extra`. A mapping that is named `fields` there stands for its entries."""
-    fields = dict(JOB_FIELDS.get() or {})
+    fields = dict(job_fields)
     for name, value in vars(record).items():
         if name in _RECORD_ATTRIBUTES:
             continue

@@ -81,6 +81,9 @@ class Pool:
         self._stalls = Stalls("all slots have been busy for unusually long")
         self.deaths = Deaths(t.caller, t.program.dead_hooks, clock)
 
+        # Whether the history gets the logged lines of the tasks that do not decide that themselves.
+        self.collects_logs = False
+
         self.known_steps = KnownSteps()
         # The queues that the worker takes from, without the numbers of partitions.
         self.own_queues: set[str] = set()
@@ -306,6 +309,8 @@ class Pool:
                 self.retire(f"it has {used_mb:.0f} MiB")
         self.on_free_slot()
         self.reporter.flush()
+        # In this order, the reports are still in the connection's buffer when the acknowledgements join them.
+        self.reporting.flush()
 
     def forget(self, attempt: Attempt) -> None:
         """Removes an attempt that needs no further report from the journal."""

@@ -112,7 +112,8 @@ class Link:
                             worker.stop()
                     elif line.startswith(b"busy "):
                         worker.pool.set_busy_elsewhere(int(line.removeprefix(b"busy ")))
-                    else:
+                    elif not worker.pool.deaths.is_finishing:  # Otherwise the supervisor passes it on to another process.
+                        self.send(inherited=True)
                         worker.pool.deaths.inherit(Death.of(line))
         # The supervisor is gone.
         worker.drain()

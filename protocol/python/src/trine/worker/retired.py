@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Coroutine
 
 from .child import Child
+from .deaths import Death
 
 
 class Retired:
@@ -25,6 +26,13 @@ class Retired:
     @property
     def busy_slots(self) -> int:
         return sum(max(child.busy_slots + child.waiting_suspects, 1) for child in self.children)
+
+    def send_to_successor(self, deaths: list[Death]) -> bool:
+        """Returns False if there is none that would call their hooks."""
+        if self.successor is None or self.successor.is_ending:
+            return False
+        self.successor.send_deaths(deaths)
+        return True
 
     def spawn(self, seeing_out: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(seeing_out)

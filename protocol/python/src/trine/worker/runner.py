@@ -54,6 +54,7 @@ class Worker:
 
     weights: By queue, its share of the slots while several queues have jobs; 1 for one that is not named.
     grace: The seconds that jobs have to finish after `stop`. By default they have 20, and `run` returns within 28.
+    logs: Keeps the last lines that each attempt logs in the history of its job, unless its task has `logs=False`.
 
     To run a worker inside your own event loop, call `await trine.worker.Worker(t).run()`. Nothing can replace the process in this setup. A
     synchronous function never runs in the main thread. One that has timed out keeps its job and its slot until it returns, and a crash
@@ -74,6 +75,7 @@ class Worker:
         max_jobs: int = 0,
         max_memory: float = 0,
         prune_schedules: bool = False,
+        logs: bool = False,
     ) -> None:
         if concurrency < 1:
             raise ValueError(f"the concurrency is {concurrency}, at least 1 is needed")
@@ -89,6 +91,7 @@ class Worker:
         self._crons = Crons(t, self.queues, self._clock, prune=prune_schedules)
         self.pool = Pool(t, Permissions(t, self.queues), concurrency, max_jobs, max_memory, self._clock)
         self.pool.own_queues = {partition(queue)[0] for queue in self.queues}
+        self.pool.collects_logs = logs
         self.metrics = self.pool.metrics
         for task in t.tasks.values():
             if task.settings.queue in self.queues:
@@ -202,6 +205,7 @@ class Worker:
                 await asyncio.sleep(backoff.next())
         permissions.ensure_fit()
         pool.reporting.start(self._activity)
+        await pool.deaths.give_head_start()
         await self._take()
 
     def _activity(self) -> Activity:

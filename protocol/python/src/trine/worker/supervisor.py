@@ -174,9 +174,7 @@ class Supervisor:
             has_successor = not version_over.is_set() and not is_unfit
             suspects = await child.settle(code, has_successor=has_successor)
 
-            deaths = [] if self._stops else child.unannounced_deaths
-            if child.keeper:
-                deaths = deaths + child.keeper.deaths
+            deaths = self._deaths_left_by(child, ready, retired, may_start_again=not self._stops)
 
             if version_over.is_set():
                 self._note_exit(child, code)
@@ -231,12 +229,24 @@ class Supervisor:
         # A process that has failed without a job would do so again.
         may_go_on = child.had_jobs or child.has_ended_in_order
         suspects = await child.settle(code, has_successor=may_go_on and not version_over.is_set())
-        deaths = child.keeper.deaths if child.keeper else []
+        deaths = self._deaths_left_by(child, ready, retired, may_start_again=False)
         retired.children.remove(child)
-        if retired.successor and not retired.successor.is_ending:
-            retired.successor.send_deaths(deaths)
+        if retired.send_to_successor(deaths):
             deaths = []
         await self._run_apart(suspects, deaths, ready, retired, version_over)
+
+    def _deaths_left_by(self, child: Child, ready: dict[str, Any] | None, retired: Retired, *, may_start_again: bool) -> list[Death]:
+        """The dead jobs whose hooks another process has to call. Those whose reports are still on their way follow by themselves.
+
+        may_start_again: Whether the deaths of a process that has never started get another one, which may fail in the same way.
+        """
+
+        def pass_on_later(death: Death) -> None:
+            if not retired.send_to_successor([death]) and ready and not self._stops:
+                retired.spawn(self._run_apart([], [death], ready, retired, self._version_over))
+
+        unannounced = child.unannounced_deaths if child.has_started or may_start_again else []
+        return unannounced + (child.keeper.take_deaths(pass_on_later) if child.keeper else [])
 
     async def _run_apart(
         self, suspects: list[Entry], deaths: list[Death], ready: dict[str, Any], retired: Retired, version_over: asyncio.Event
