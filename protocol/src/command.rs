@@ -561,6 +561,9 @@ commands! {
         0x0268 ListWorkers: queue -> Workers, Freely, level 1;
         0x0276 CallJob: queue -> JobCalled, Freely, level 6;
         0x0277 MapJobs: queue -> JobsMapped, Freely, level 7;
+        0x027b EraseJobs: queue -> JobsErased, Freely, level 6;
+        0x027c RerunJob: queue -> JobRerun, Freely, level 6;
+        0x027d ListRetentions: queue -> Retentions, Freely, level 6;
     }
     Connection by Connection {
         0x0211 Subscribe: queue -> Subscribed, Never, level 1;

@@ -78,6 +78,13 @@ pub enum Need<'a> {
     OnAll(Action, &'a str),
 }
 
+impl<'a> Need<'a> {
+    /// The action on a name, or, if that ends with `*`, on every name that begins with the rest.
+    pub fn on_pattern(action: Action, pattern: &'a str) -> Self {
+        pattern.strip_suffix('*').map_or(On(action, pattern), |prefix| OnAll(action, prefix))
+    }
+}
+
 impl fmt::Display for Need<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -382,7 +382,15 @@ impl<G: Gateway> Authorizer<G> {
             let count = |(account, _): &(Arc<Account>, Counted)| client.access.count(account, Resource::Request);
             _counted = client.account.as_ref().map(count).transpose()?;
         }
+        let needs = request.needs();
+        if let Some(client) = self.client.as_ref().filter(|_| needs.iter().any(is_administration)) {
+            client.access.note_administration(&client.admission.caller, &request, &needs);
+        }
+        drop(needs);
+        options.session = None;
         let finder = super::jobs::Finder {
+            permit: &|needs| self.permit(needs),
+            level: self.gateway.level(),
             node: &WithOptions(&self.gateway, &options),
             inquire: &|question| self.gateway.inquire(question),
             ring: self.gateway.ring()?.into_owned(),

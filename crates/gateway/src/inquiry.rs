@@ -10,7 +10,7 @@ use trine_protocol::cluster::{ClusterEvent, HoldMoves, NodeStatus, NoteBackup};
 use trine_protocol::codec;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::ListedWorker;
-use trine_queue::history::{Part, Query, Scope};
+use trine_queue::history::{Copied, Part, Query, Scope, Wanted};
 use trine_replica::Roster;
 use trine_replica::repair::rebuild::{Readmit, ReplicaReport};
 
@@ -44,6 +44,8 @@ pub enum Question {
     Jobs(Box<Query>),
     /// The status, and the workers of these queues that have announced themselves to the node.
     Workers(Scope),
+    /// The status, and a page of the node's history for another replica. From feature level 7.
+    History(Box<Wanted>),
 }
 
 impl Question {
@@ -53,7 +55,7 @@ impl Question {
             Self::Status => Vec::new(),
             Self::Activity | Self::Timeline(_) => vec![Need::Somewhere(Action::NodeMetrics)],
             Self::Rebuild | Self::Readmit(_) | Self::Roster(..) => vec![Need::Somewhere(Action::ClusterChange)],
-            Self::Jobs(_) | Self::Workers(_) => vec![Need::Somewhere(Action::ClusterBackup)],
+            Self::Jobs(_) | Self::Workers(_) | Self::History(_) => vec![Need::Somewhere(Action::ClusterBackup)],
             Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
             Self::Note(_) | Self::Hold(_) => vec![Need::Somewhere(Action::ClusterBackup)],
         }
@@ -85,7 +87,7 @@ pub struct Report {
     /// Present for [`Question::Rebuild`], if the node belongs to a cluster.
     #[serde(default)]
     pub rebuild: Option<RebuildEvidence>,
-    /// Present for [`Question::Jobs`] and [`Question::Workers`].
+    /// Present for [`Question::Jobs`], [`Question::Workers`] and [`Question::History`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs: Option<JobsReport>,
 }
@@ -99,6 +101,9 @@ pub struct JobsReport {
     pub workers: Vec<(ListedWorker, bool)>,
     /// Whether the node has more workers than fit a report.
     pub has_more_workers: bool,
+    /// None unless the node has a replica of the asked group that is up to date.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied: Option<Copied>,
 }
 
 /// One node's part of the evidence for a rebuild.

@@ -43,6 +43,8 @@ pub const LOWEST_SERVED: u32 = 6;
 pub const QUEUE_RULES_V7: u32 = 7;
 /// From here on, a node that catches up after its start asks the others to slow their senders.
 pub const CATCH_UP_PAUSES: u32 = 7;
+/// From here on, a replica copies the history of jobs that it lacks, and a move waits for that.
+pub const COPIED_HISTORY: u32 = 7;
 /// From here on, a write-through can leave its line in M.
 pub const KEPT_LINES: u32 = 7;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.

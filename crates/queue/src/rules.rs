@@ -164,6 +164,10 @@ pub struct Rules {
     pub(crate) refuses_contradictions: bool,
     /// Replicas record the history of jobs, and count the outcomes that workers report.
     pub(crate) keeps_history: bool,
+    /// An erasure also covers keys and reasons that outlast a job, and a deletion is one. Retentions may have prefixes.
+    pub(crate) erases_thoroughly: bool,
+    /// The group stores when it had no leader.
+    pub(crate) remembers_outages: bool,
 }
 
 impl Rules {
@@ -238,6 +242,8 @@ impl Rules {
             keeps_job_data: from_level_7,
             cancels_children: from_level_7,
             copies_dead_joins: from_level_7,
+            erases_thoroughly: from_level_7,
+            remembers_outages: from_level_7,
         }
     }
 

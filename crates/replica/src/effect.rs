@@ -96,6 +96,9 @@ pub enum Input {
     /// Moves the clock of an ephemeral node forward. The next one may follow once
     /// [`Replica::advances`](super::Replica::advances) has counted this one.
     Advance { by_ms: u64 },
+    /// Takes the data of erased jobs out of the state store and the log: see
+    /// [`Replica::wipe_status`](super::Replica::wipe_status). Repeat it until that shows the result.
+    Wipe,
     /// The node is about to stop.
     Drain,
 }

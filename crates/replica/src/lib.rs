@@ -74,6 +74,7 @@ pub use admission::AdmissionStats;
 pub use cluster::roster::Roster;
 pub use cluster::token_floor::{TOKEN_FLOOR_BITS, position_of};
 pub use cluster::{ancestry, placement, roster, start};
+pub use durability::WipeStatus;
 pub use group::free_space;
 pub use leader::{JOB_WAITS_MAX, POLLS_MAX};
 pub use machine::body::body_key;

@@ -49,6 +49,8 @@ pub enum GroupMessage {
     BodyCopy(BodyCopy),
     /// The sender has started lately, and is still behind. From feature level 7.
     CatchingUp,
+    /// To the leader: whether the sender, a new replica, has copied the history of jobs. From feature level 7.
+    HasHistory(bool),
 }
 
 /// A replica's copy of a message's body, or of a large value of the cache.

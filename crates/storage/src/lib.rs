@@ -198,6 +198,15 @@ pub trait LogStore {
         Ok(())
     }
 
+    /// Lets the following calls of [`LogStore::idle`] remove every file that has a compacted entry now. They need a sync
+    /// between them.
+    fn begin_wipe(&mut self) {}
+
+    /// Whether such a file is left.
+    fn is_wiping(&self) -> bool {
+        false
+    }
+
     /// The approximate size of the files in bytes; 0 if there are none.
     fn bytes_on_disk(&self) -> u64 {
         0
@@ -261,6 +270,19 @@ pub trait StateStore {
     /// If the disk fails. After [`StorageError::DamagedBody`], the next call goes on with other work.
     fn reclaim(&mut self) -> Result<bool, StorageError> {
         Ok(false)
+    }
+
+    /// Lets the following calls of [`StateStore::reclaim`] replace every file that has a removed record now.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    fn begin_wipe(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Whether such a file is left.
+    fn is_wiping(&self) -> bool {
+        false
     }
 
     /// Gives up work of [`StateStore::reclaim`] that is under way and takes disk space, because other work needs it.

@@ -63,6 +63,8 @@ pub(crate) struct Attempt {
     /// The handler has read its progress, and so is expected to go on from each later save.
     pub(crate) has_read_progress: AtomicBool,
     /// Where the handler has panicked last.
+    /// None unless the history is to get it.
+    pub(crate) log: Option<crate::job_log::Tail>,
     pub(crate) panic_location: std::sync::Mutex<Option<String>>,
 }
 

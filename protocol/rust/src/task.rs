@@ -54,6 +54,7 @@ pub(crate) struct Settings {
     pub(crate) timeout: Option<Duration>,
     pub(crate) keep: Duration,
     pub(crate) ignores_unknown_fields: bool,
+    pub(crate) logs: Option<bool>,
 }
 
 /// Names a job. Store it to ask for the job later.
@@ -101,6 +102,7 @@ impl<Args, Output> Task<Args, Output> {
             timeout: None,
             keep: Duration::ZERO,
             ignores_unknown_fields: false,
+            logs: None,
         };
         Self { settings, types: PhantomData }
     }
@@ -115,6 +117,13 @@ impl<Args, Output> Task<Args, Output> {
     /// The same task in another queue.
     pub fn in_queue(&self, queue: impl Into<String>) -> Self {
         Self { settings: Settings { queue: queue.into().into(), ..self.settings.clone() }, types: PhantomData }
+    }
+
+    /// Sets whether the history gets the last 8 KiB that each attempt has written to [`JobLog`](crate::JobLog). By
+    /// default, the worker decides.
+    pub const fn logs(mut self, is_on: bool) -> Self {
+        self.settings.logs = Some(is_on);
+        self
     }
 
     /// Sets the attempts of a job. By default they are those of the queue, or else 10.

@@ -1,15 +1,17 @@
 //! The figures of tasks in all partitions, and the changes of the history that involve several groups.
 
 use super::figures::ask_parts;
-use super::{Call, History, ask, history};
+use super::{Call, History, ask, history, probe};
 use crate::command::Request;
 use crate::error::Error;
-use crate::limits::TASK_SAMPLE_MS;
-use crate::placement::Ring;
+use crate::limits::{FINISHED_MAX, TASK_SAMPLE_MS};
+use crate::placement::{Ring, partition};
 use crate::queue::{
-    EraseHistory, FinishedJob, JobPlace, JobState, Retention, SetRetention, ShowJobRecord, ShowRetention, ShowTasks,
-    TaskFigures, TaskSample, TaskTraffic, TasksShown,
+    EraseHistory, EraseJobs, FinishedJob, JobFilter, JobRecord, JobState, JobsErased, Retention, SearchJobs,
+    SetRetention, ShowRetention, ShowTasks, TaskFigures, TaskSample, TaskTraffic, TasksShown,
 };
+use crate::small_code::SharedSort;
+use crate::validate;
 
 /// The last jobs of a queue, with what Celery's workers have reported.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +28,9 @@ pub struct Finished {
 }
 
 /// Reads the last jobs and the tasks of a queue.
+///
+/// The leaders know which jobs have ended last, also among those without a history. The records say when each was sent,
+/// and fill the list after a restart.
 ///
 /// # Errors
 /// Those of `ShowHistory`.
@@ -44,12 +49,64 @@ pub async fn finished(node: &dyn Call, queue: &str) -> Result<Finished, Error> {
         }
         all.jobs.push((job, partition, outcome));
     }
+    add_records(node, queue, &mut all).await;
     for figures in tasks {
         let acknowledged =
             traffic().filter(|(task, _)| task.task == figures.task).map(|(task, _)| task.acknowledged).sum();
         all.tasks.push((figures, acknowledged));
     }
     Ok(all)
+}
+
+/// The first page of a search. It is empty if the client may not search, or the history does not answer.
+async fn records(node: &dyn Call, filter: JobFilter) -> Vec<JobRecord> {
+    probe(ask(node, SearchJobs::new(filter, 0))).await.map(|found| found.jobs).unwrap_or_default()
+}
+
+async fn add_records(node: &dyn Call, queue: &str, all: &mut Finished) {
+    let finished = JobFilter { queue: queue.to_owned(), state: "finished".to_owned(), ..JobFilter::default() };
+    let ids = Vec::from_iter(all.jobs.iter().map(|(job, ..)| job.id));
+    let mut found =
+        if ids.is_empty() { Vec::new() } else { records(node, JobFilter { ids, ..finished.clone() }).await };
+    if all.jobs.len() < FINISHED_MAX {
+        found.extend(records(node, JobFilter { until_ms: all.since_ms, ..finished }).await);
+    }
+    for record in found.iter().filter(|record| record.recorded) {
+        let part = partition(&record.queue).filter(|(whole, _)| *whole == queue).map(|(_, number)| number);
+        let mut is_listed = false;
+        for (job, ..) in all.jobs.iter_mut().filter(|(job, of, _)| (job.id, *of) == (record.id, part)) {
+            job.age_ms = job.ended_ms.saturating_sub(record.sent_ms);
+            is_listed = true;
+        }
+        if !is_listed {
+            let (job, reported) = finished_job(record);
+            all.jobs.push((job, part, reported));
+        }
+    }
+    all.jobs.shared_sort_by(|(one, ..), (other, ..)| other.ended_ms.cmp(&one.ended_ms));
+    all.jobs.truncate(FINISHED_MAX);
+}
+
+/// A record as a line of the list, and its outcome if it is a task of Celery.
+fn finished_job(record: &JobRecord) -> (FinishedJob, Option<String>) {
+    let others = [JobState::Dead, JobState::Cancelled, JobState::Replaced, JobState::Removed, JobState::Gone];
+    let outcome = match others.into_iter().find(|state| state.name() == record.state) {
+        Some(state) => state,
+        None if record.state == "moved" => JobState::Removed,
+        None => JobState::Done,
+    };
+    let last = record.attempts.last().filter(|last| last.began_ms != 0 && last.ended_ms == record.ended_ms);
+    let job = FinishedJob {
+        id: record.id,
+        task: record.task.clone(),
+        outcome,
+        attempts: record.attempt_count,
+        duration_ms: last.and_then(|last| last.ended_ms.saturating_sub(last.began_ms).try_into().ok()),
+        age_ms: record.ended_ms.saturating_sub(record.sent_ms),
+        ended_ms: record.ended_ms,
+    };
+    let is_reported = outcome == JobState::Done && !record.task_id.is_empty();
+    (job, is_reported.then(|| record.state.clone()))
 }
 
 /// Reads the samples of each task of a queue.
@@ -107,13 +164,23 @@ async fn in_each_group(
 /// # Errors
 /// Those of `SetRetention` and `ShowRetention`.
 pub async fn set_retention(node: &dyn Call, groups: u32, set: &SetRetention) -> Result<Retention, Error> {
+    let only_resets = (set.keep_ms, set.messages, set.values) == (None, None, None);
+    validate::holds(set.queue != "*" || only_resets, "the default for all queues has no name: leave out '*'")?;
     // A client that may not see the result gets its refusal before anything changes.
     ask(node, ShowRetention::new(0, &set.queue)).await?;
     in_each_group(node, groups, &set.queue, &|group| SetRetention { group, ..set.clone() }.into()).await?;
     ask(node, ShowRetention::new(0, &set.queue)).await
 }
 
-/// Erases the history of a queue and its partitions. Repeat it if it fails.
+/// Whether the history has a finished job of a queue. None if the client may not search, or the search is incomplete.
+pub async fn has_history(node: &dyn Call, queue: &str) -> Option<bool> {
+    let filter = JobFilter { queue: queue.to_owned(), state: "finished".to_owned(), ..JobFilter::default() };
+    let found = probe(ask(node, SearchJobs::new(filter, 1))).await.ok()?;
+    let is_complete = found.next.is_empty() && found.unsearched.is_none();
+    (is_complete || !found.jobs.is_empty()).then_some(!found.jobs.is_empty())
+}
+
+/// Erases the history of a deleted queue in all groups. Its deletion has reached only those of its last partitions.
 ///
 /// # Errors
 /// Those of `EraseHistory`.
@@ -121,27 +188,18 @@ pub async fn erase_queue(node: &dyn Call, groups: u32, queue: &str) -> Result<()
     in_each_group(node, groups, queue, &|group| EraseHistory::queue(queue, group).into()).await
 }
 
-/// Erases the history of a job in each queue that it has moved through, and returns the places where it was found.
+/// Erases finished jobs, in as many requests as it takes.
 ///
 /// # Errors
-/// Those of `ShowJobRecord` and `EraseHistory`.
-pub async fn erase_job(node: &dyn Call, job: JobPlace) -> Result<Vec<JobPlace>, Error> {
-    let mut places = vec![job];
-    let mut found = Vec::new();
-    let mut visited = 0;
-    while let Some(place) = places.get(visited).cloned() {
-        visited += 1;
-        let Some(record) = ask(node, ShowJobRecord::new(&place.queue, place.id)).await?.job else { continue };
-        found.extend(record.recorded.then_some(place));
-        for other in record.earlier.into_iter().chain(record.moved_to) {
-            if !places.contains(&other) {
-                places.push(other);
-            }
+/// Those of `EraseJobs`.
+pub async fn erase_jobs(node: &dyn Call, mut erase: EraseJobs) -> Result<JobsErased, Error> {
+    let mut results = 0;
+    loop {
+        let erased = ask(node, erase.clone()).await?;
+        results += erased.results;
+        if erased.next.is_empty() {
+            return Ok(JobsErased { results, ..erased });
         }
+        erase.after = erased.next;
     }
-    // The named job goes last, so that a repetition still finds the others.
-    for place in places.iter().rev() {
-        ask(node, EraseHistory::job(&place.queue, place.id)).await?;
-    }
-    Ok(found)
 }

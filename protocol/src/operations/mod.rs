@@ -20,8 +20,9 @@
 //! | `topics` | [`publish`], [`unsubscribe_queue`], [`topics()`], [`delete_topic`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
 //! | `job_data` | [`read_events`], [`EventReader`], [`read_job_value`], [`traceback`] |
-//! | `job_history` | [`finished`], [`tasks`], [`set_retention`], [`erase_job`], [`erase_queue`] |
-//! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`decline`], [`suspicion`] |
+//! | `job_history` | [`finished`], [`tasks`], [`set_retention`], [`has_history`], [`erase_jobs`], [`erase_queue`] |
+//! | `reruns` | [`rerun`], [`plan_reruns`], [`rerun_all`] |
+//! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`report_log`], [`decline`], [`suspicion`] |
 //! | `cache` | [`write_key`], [`set_ttl`] |
 //! | `prefix_watch` | [`await_keys`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
@@ -52,6 +53,7 @@ mod messages;
 mod prefix_watch;
 mod probe;
 mod queries;
+mod reruns;
 mod schedules;
 mod search;
 mod topics;
@@ -64,7 +66,7 @@ pub use children::{Descendants, Family, children, descendants, holdup};
 pub use fences::{force_release, list_fences, unfence_prefix};
 pub use figures::{DeadGroups, consumers, dead_groups, peek_dead, sources};
 pub use job_data::{EventReader, TRACEBACKS_MAX, read_events, read_job_value, traceback, traceback_key};
-pub use job_history::{Finished, erase_job, erase_queue, finished, set_retention, tasks};
+pub use job_history::{Finished, erase_jobs, erase_queue, finished, has_history, set_retention, tasks};
 pub use jobs::{
     Found, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT, PROGRESS_TYPE, RESULT_MS_DEFAULT, RESULT_TYPE, await_job,
     cancel_job, hold, join, members, progress_steps, result_steps, run_job, show_job,
@@ -77,6 +79,7 @@ pub use messages::{Executed, Queue, Received, Sent, execute, plain};
 pub use prefix_watch::{KeySet, await_keys, poll_prefix};
 pub use probe::{is_probing, probe};
 pub use queries::{AnyCause, Explanation, Page, cause_name, explain, feeds, list, peek, show};
+pub use reruns::{RERUNS_MAX, RerunPlan, plan_reruns, rerun, rerun_all};
 pub use schedules::{
     Scheduled, change_schedule, put_schedule, put_schedule_within, run_schedule, schedule_page, schedules,
     show_schedule,
@@ -87,8 +90,8 @@ pub use topics::{
     with_kinds,
 };
 pub use workers::{
-    Retries, call, decline, decline_with_delay, fail, finish_call, is_called, reject_unstored, result_wanted_ms,
-    signal, step, suspicion,
+    Retries, call, decline, decline_with_delay, fail, finish_call, is_called, reject_unstored, report_log,
+    result_wanted_ms, signal, step, suspicion,
 };
 
 /// Deliveries, and the name of the queue or partition that they are from.

@@ -7,8 +7,8 @@ use crate::limits::RECORDED_BYTES_MAX;
 use crate::phrases::{self, RESULT_NOT_STORED};
 use crate::placement::Ring;
 use crate::queue::{
-    ATTEMPTS_DEFAULT, AttemptReport, BACK_OFF_DEFAULT, BackOff, CallJob, Decline, Declined, Delivery, Header,
-    MessageState, Nack, Nacked, QueueReceipt, ReportAttempts, ShowJob, ShowJobs, Signal, Signalled, StepAction,
+    ATTEMPTS_DEFAULT, AttemptReport, AttemptsReported, BACK_OFF_DEFAULT, BackOff, CallJob, Decline, Declined, Delivery,
+    Header, MessageState, Nack, Nacked, QueueReceipt, ReportAttempts, ShowJob, ShowJobs, Signal, Signalled, StepAction,
     StepChange, StepLine, Submit, Suspicion, TakeStep, UpdateSteps,
 };
 
@@ -170,6 +170,16 @@ pub async fn reject_unstored(
     let reject = UpdateSteps::new(&of.queue, of.receipt, StepChange::RejectUnstored(reason));
     with_traceback(node, reject.into(), of, traceback).await?;
     Ok(Nacked { state: MessageState::Dead })
+}
+
+/// Adds the end of what an attempt has logged to its job's history, before or after the attempt has ended.
+///
+/// # Errors
+/// Those of `ReportAttempts`.
+pub async fn report_log(node: &dyn Call, of: &QueueReceipt, log: &str) -> Result<AttemptsReported, Error> {
+    let start = log.ceil_char_boundary(log.len().saturating_sub(RECORDED_BYTES_MAX));
+    let report = AttemptReport { log: log[start..].to_owned(), ..AttemptReport::new(of.receipt, "") };
+    ask(node, ReportAttempts::new(&of.queue, vec![report])).await
 }
 
 /// Ends a delivery, and reports its traceback. Both go together, so that they can share a sync.

@@ -6,6 +6,7 @@ use super::Receipt;
 use super::job_record::one_of;
 use crate::error::Error;
 use crate::limits::{NAME_BYTES_MAX, REASON_BYTES_MAX, RECORDED_BYTES_MAX};
+use crate::needs::Need;
 use crate::spec::specs;
 use crate::validate::at_most;
 
@@ -18,7 +19,8 @@ use crate::validate::at_most;
 pub struct SetRetention {
     /// The group.
     pub group: u32,
-    /// Name of the queue; empty for the cluster's default, which needs the permission `cluster:change`.
+    /// Name of the queue; empty for the cluster's default, which needs the permission `cluster:change`. From feature
+    /// level 7, a name that ends with `*` stands for all queues that begin with the rest.
     #[serde(default)]
     pub queue: String,
     /// Sets [`Retention::keep_ms`], up to [`crate::limits::TTL_MS_MAX`].
@@ -65,9 +67,9 @@ pub struct Retention {
     pub index: u64,
 }
 
-/// Erases the history of one job, or that of a queue in one group.
+/// Erases what one group has of a job or of a queue, apart from results. It is a step of [`super::EraseJobs`].
 ///
-/// Errors: `QueuePartitioned` for an id without its partition; `InvalidArgument` if that job is still in its queue.
+/// Errors: `InvalidArgument` if the job is still in its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EraseHistory {
@@ -78,6 +80,9 @@ pub struct EraseHistory {
     /// The group, if there is no id.
     #[serde(default)]
     pub group: u32,
+    /// `queue` is the start of the names, and may be empty. Needs feature level 7, and no id.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_prefix: bool,
 }
 
 /// Answer to [`EraseHistory`].
@@ -124,6 +129,10 @@ pub struct AttemptReport {
     /// Milliseconds between its end and this request.
     #[serde(default)]
     pub ago_ms: u32,
+    /// The last lines that the attempt has logged, at most [`crate::limits::RECORDED_BYTES_MAX`] bytes. A queue keeps
+    /// them only if it keeps values. Needs feature level 7.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub log: String,
 }
 
 /// Answer to [`ReportAttempts`].
@@ -207,12 +216,12 @@ impl ShowRetention {
 impl EraseHistory {
     /// Erases one job.
     pub fn job(queue: impl Into<String>, id: u64) -> Self {
-        Self { queue: queue.into(), id: Some(id), group: 0 }
+        Self { queue: queue.into(), id: Some(id), ..Self::default() }
     }
 
     /// Erases all that one group has of a queue.
     pub fn queue(queue: impl Into<String>, group: u32) -> Self {
-        Self { queue: queue.into(), id: None, group }
+        Self { queue: queue.into(), group, ..Self::default() }
     }
 }
 
@@ -241,12 +250,13 @@ impl AttemptReport {
         at_most("task", self.task.len(), NAME_BYTES_MAX)?;
         at_most("error", self.error.len(), REASON_BYTES_MAX)?;
         at_most("result", self.result.len(), RECORDED_BYTES_MAX)?;
+        at_most("log", self.log.len(), RECORDED_BYTES_MAX)?;
         one_of("outcome", &self.outcome, &["done", "failed", "retried", "cancelled"])
     }
 
     /// The bytes of its texts.
     pub fn bytes(&self) -> usize {
-        self.traceback.len() + self.task.len() + self.error.len() + self.result.len()
+        self.traceback.len() + self.task.len() + self.error.len() + self.result.len() + self.log.len()
     }
 }
 
@@ -260,10 +270,11 @@ specs! {
             ),
             in_range("keep_ms", keep_ms.unwrap_or(0), 0, TTL_MS_MAX),
         ],
-        needs: [if queue.is_empty() { Somewhere(ClusterChange) } else { On(QueueManage, queue) }],
+        needs: [if queue.is_empty() { Somewhere(ClusterChange) } else { Need::on_pattern(QueueManage, queue) }],
         routing: Group(*group),
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
+        level: if queue.ends_with('*') { 7 } else { 1 },
     }
     ShowRetention { group, queue } {
         check: [at_most("queue", queue.len(), NAME_BYTES_MAX)],
@@ -272,12 +283,16 @@ specs! {
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
-    EraseHistory { queue, id, group } {
-        check: [name("queue", queue)],
-        needs: [On(QueueManage, queue)],
+    EraseHistory { queue, id, group, is_prefix } {
+        check: [
+            if *is_prefix { at_most("queue", queue.len(), NAME_BYTES_MAX) } else { name("queue", queue) },
+            validate::holds(!*is_prefix || id.is_none(), "an id belongs to one queue: name it, and no prefix"),
+        ],
+        needs: [if *is_prefix { OnAll(QueueManage, queue) } else { On(QueueManage, queue) }],
         routing: if id.is_some() { Names } else { Group(*group) },
         class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
+        level: if *is_prefix { 7 } else { 1 },
     }
     ReportAttempts { queue, reports } {
         check: [
@@ -290,6 +305,7 @@ specs! {
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         // The history drops what it has no room for. A refusal would hold up the workers that make room.
         effect: Effect { payload_bytes: reports.iter().map(AttemptReport::bytes).sum(), ..Effect::NONE },
+        level: if reports.iter().any(|report| !report.log.is_empty()) { 7 } else { 1 },
     }
     // The name of a task is a part of a body.
     ShowTasks { queue } {

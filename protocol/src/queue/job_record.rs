@@ -1,6 +1,7 @@
 //! The record of a job's life, and the search for jobs in all queues.
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeTuple;
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{JobPlace, StepKind, StepState};
 use crate::spec::specs;
@@ -23,7 +24,7 @@ pub struct SearchJobs {
 }
 
 /// Selects the jobs that meet all criteria. An empty one selects any.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct JobFilter {
     /// Their queue with all its partitions, or one partition.
@@ -53,9 +54,43 @@ pub struct JobFilter {
     /// They were sent before this time.
     #[serde(default)]
     pub until_ms: u64,
-    /// Their parent. Needs feature level 7.
+    /// Their parent. This and the following criteria need feature level 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
+    /// They have ended at this time or later.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ended_since_ms: u64,
+    /// They have ended before this time.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ended_until_ms: u64,
+    /// Their tenant.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub tenant: String,
+}
+
+/// Leaves out the last fields while they have their defaults.
+impl Serialize for JobFilter {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let later = self.later_fields();
+        let mut fields = serializer.serialize_tuple(9 + later)?;
+        fields.serialize_element(&self.queue)?;
+        fields.serialize_element(&self.ids)?;
+        for text in [&self.unique, &self.task, &self.state, &self.text, &self.schedule] {
+            fields.serialize_element(text)?;
+        }
+        fields.serialize_element(&self.since_ms)?;
+        fields.serialize_element(&self.until_ms)?;
+        if later > 0 {
+            fields.serialize_element(&self.lineage)?;
+        }
+        for time in [&self.ended_since_ms, &self.ended_until_ms].into_iter().take(later.saturating_sub(1)) {
+            fields.serialize_element(time)?;
+        }
+        if later > 3 {
+            fields.serialize_element(&self.tenant)?;
+        }
+        fields.end()
+    }
 }
 
 /// Selects jobs by their parent.
@@ -85,12 +120,27 @@ impl Lineage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobsFound {
-    /// The jobs, without their results, attempts, steps and children, and with only the start of their arguments.
+    /// The jobs, without their results, steps and children. They have only the start of their arguments, and only their
+    /// last attempt, without its traceback and its log.
     pub jobs: Vec<JobRecord>,
     /// Where to go on; empty at the end.
     pub next: String,
     /// The history is complete for the jobs that were sent from this time on, in milliseconds since 1970.
     pub complete_since_ms: u64,
+    /// What this page and those before it could not search; nil if there is nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsearched: Option<Unsearched>,
+}
+
+/// The places in which a search may have missed a match.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Unsearched {
+    /// Jobs that meet all criteria but the text, and whose arguments the history lacks in whole or in part. A page
+    /// counts up to 1,000 in each group.
+    pub jobs: u64,
+    /// Groups that have not answered, in which the named queue may once have had partitions.
+    pub groups: u32,
 }
 
 /// Returns all that is known of one job.
@@ -173,7 +223,7 @@ pub struct JobRecord {
     pub given_up: bool,
     /// Whether the history has it. Otherwise this is only what its queue knows.
     pub recorded: bool,
-    /// The parts that the client may not read: `arguments` (with the task and the values of steps), `result` and
+    /// The parts that the client may not read: `arguments` (with the task, the values of steps and the logs), `result` and
     /// `tracebacks`.
     pub withheld: Vec<String>,
     /// The number of its steps before `steps`, which has at most [`crate::limits::STEPS_SHOWN_MAX`].
@@ -198,6 +248,9 @@ pub struct AttemptRecord {
     pub error: String,
     /// The traceback of that failure.
     pub traceback: String,
+    /// The last lines that it has logged, if its worker has reported them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub log: String,
 }
 
 /// One step of a job.
@@ -249,6 +302,18 @@ impl JobFilter {
         }
     }
 
+    /// Whether a job that has ended at this time meets the criteria for the end. The time is 0 if it has not.
+    pub fn accepts_end(&self, ended_ms: u64) -> bool {
+        ended_ms >= self.ended_since_ms && (self.ended_until_ms == 0 || (1..self.ended_until_ms).contains(&ended_ms))
+    }
+
+    /// How many of the fields of feature level 7 it takes to send the last one that is set.
+    fn later_fields(&self) -> usize {
+        let are_set =
+            [self.lineage.is_some(), self.ended_since_ms != 0, self.ended_until_ms != 0, !self.tenant.is_empty()];
+        are_set.iter().rposition(|is_set| *is_set).map_or(0, |last| last + 1)
+    }
+
     /// The permission that the search needs on each queue. A text or a task tells what is in a body.
     pub fn action(&self) -> crate::needs::Action {
         use crate::needs::Action::{QueueLook, QueueTake};
@@ -291,6 +356,7 @@ specs! {
             at_most("text", filter.text.len(), REASON_BYTES_MAX),
             at_most("schedule", filter.schedule.len(), NAME_BYTES_MAX),
             at_most("the parent's queue", filter.lineage.as_ref().map_or(0, Lineage::queue_bytes), NAME_BYTES_MAX),
+            at_most("tenant", filter.tenant.len(), TENANT_BYTES_MAX),
             at_most("after", after.len(), RECORDED_BYTES_MAX),
             in_range("count_max", *count_max, 0, JOBS_FOUND_MAX),
         ],
@@ -298,7 +364,7 @@ specs! {
         routing: Node,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
-        level: if filter.lineage.is_some() { 7 } else { 1 },
+        level: if filter.later_fields() > 0 { 7 } else { 1 },
     }
     ShowJobRecord { queue, id } {
         check: [name("queue", queue)],

@@ -176,6 +176,12 @@ impl Outbox {
             .collect()
     }
 
+    /// Asks one peer.
+    pub(crate) async fn inquire_of(&self, node: NodeId, own: &NodeIdentity, question: &Question) -> Option<Report> {
+        let address = self.queues.read().unwrap_or_else(PoisonError::into_inner).get(&node)?.address.clone();
+        self.inquire_at(node, address, own, question).await
+    }
+
     /// Asks one node, which need not be a peer yet.
     pub(crate) async fn inquire_at(
         &self,

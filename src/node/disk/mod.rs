@@ -4,6 +4,7 @@
 pub(crate) mod free_space;
 pub(crate) mod hangs;
 pub(crate) mod history;
+pub(crate) mod wipe;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -163,6 +164,14 @@ impl<L: LogStore> LogStore for Measured<L> {
         watch(Work::Log, || self.0.idle(now_us))
     }
 
+    fn begin_wipe(&mut self) {
+        self.0.begin_wipe();
+    }
+
+    fn is_wiping(&self) -> bool {
+        self.0.is_wiping()
+    }
+
     fn bytes_on_disk(&self) -> u64 {
         self.0.bytes_on_disk()
     }
@@ -211,6 +220,14 @@ impl StateStore for WatchedState {
 
     fn reclaim(&mut self) -> Result<bool, StorageError> {
         watch_bulk(|| self.store.reclaim())
+    }
+
+    fn begin_wipe(&mut self) -> Result<(), StorageError> {
+        watch_bulk(|| self.store.begin_wipe())
+    }
+
+    fn is_wiping(&self) -> bool {
+        self.store.is_wiping()
     }
 
     fn bytes_on_disk(&self) -> u64 {

@@ -74,7 +74,7 @@ impl Others {
                 let _permit = self.key_surveys.acquire().await;
                 return Ok(self.ask(own, question).await);
             }
-            Question::Timeline(_) | Question::Workers(_) | Question::Jobs(_) => {
+            Question::Timeline(_) | Question::Workers(_) | Question::Jobs(_) | Question::History(_) => {
                 let _permit = self.timelines.acquire().await;
                 return Ok(self.ask(own, question).await);
             }

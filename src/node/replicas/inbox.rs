@@ -5,7 +5,7 @@
 //! | `Persisted`, `Checkpointed` | one each: a later one includes the earlier ones | merged |
 //! | `SnapshotIoDone` | one per effect that asks for it | cannot happen |
 //! | `Roster` | one: the newest | replaced |
-//! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds`, `SpareSpace`, `DiskHangs` | one each: the newest | replaced |
+//! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds`, `SpareSpace`, `DiskHangs`, `Wipe` | one each: the newest | replaced |
 //! | `PeerBuild` | one per node: the newest | replaced |
 //! | `GroupReport` | one per group: the newest | replaced |
 //! | `Fetched` | one per ticket that the replica issued | cannot happen |
@@ -66,6 +66,7 @@ struct Inputs {
     cache_bounds: Option<Input>,
     spare_space: Option<Input>,
     disk_hangs: Option<Input>,
+    wipe: Option<Input>,
     main_memory: Vec<Input>,
     drain: Option<Input>,
     raft: PeerLane,
@@ -89,6 +90,7 @@ impl Inputs {
         taken.extend(self.cache_bounds.take());
         taken.extend(self.spare_space.take());
         taken.extend(self.disk_hangs.take());
+        taken.extend(self.wipe.take());
         taken.append(&mut self.main_memory);
         taken.extend(self.drain.take());
     }
@@ -135,6 +137,7 @@ impl Inbox {
                 Input::SpareSpace(_) => inputs.spare_space = Some(input),
                 Input::DiskHangs(_) => inputs.disk_hangs = Some(input),
                 Input::MainMemory { .. } => inputs.main_memory.push(input),
+                Input::Wipe => inputs.wipe = Some(input),
                 Input::Drain => inputs.drain = Some(input),
                 Input::Request { .. } | Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => {
                     inputs.clients.push_back(input)

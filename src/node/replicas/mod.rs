@@ -31,6 +31,7 @@ use trine_storage::{Recovered, StateDisk, read_records, redis};
 use super::background::transfers::WorkList;
 use super::disk::NodeDisk;
 use super::disk::history::NodeHistory;
+use super::disk::wipe::Wiped;
 use super::health::meter::Meter;
 use super::peers::latencies::Latencies;
 use super::startup::error::ServeError;
@@ -46,6 +47,7 @@ pub(crate) struct GroupHandle {
     pub(crate) health: watch::Receiver<GroupHealth>,
     pub(crate) work: Arc<WorkList>,
     pub(crate) last_move: Arc<AtomicU64>,
+    pub(crate) wiped: Arc<Wiped>,
 }
 
 /// The resources that all replicas of a node share.
@@ -85,6 +87,7 @@ impl SharedResources {
                 health,
                 work: Arc::clone(&work),
                 last_move: Arc::clone(&last_move),
+                wiped: Arc::default(),
             });
             let shell = Shell {
                 group,

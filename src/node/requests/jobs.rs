@@ -10,7 +10,7 @@ use trine_gateway::inquiry::{Inquired, JobsReport, Question, Report};
 use trine_protocol::cluster::Role;
 use trine_protocol::queue::{AnnounceWorker, WorkerAnnounced};
 use trine_protocol::{Error, Response};
-use trine_queue::history::{Query, Scope};
+use trine_queue::history::{Query, Scope, Wanted};
 use trine_runtime::clock;
 
 use super::{NodeGateway, NodeInfo};
@@ -43,9 +43,18 @@ impl NodeGateway {
         self.router.workers.lock().report(scope, clock::mono_us() / 1_000)
     }
 
+    fn is_member_of(&self, group: u32) -> bool {
+        self.router.groups.get(group as usize).is_some_and(|group| group.health.borrow().status.role != Role::Outside)
+    }
+
+    pub(super) async fn own_history(&self, wanted: Wanted) -> JobsReport {
+        let history = Arc::clone(&self.router.node.history);
+        let copied = if self.is_member_of(wanted.group) { history.page(wanted).await } else { None };
+        JobsReport { copied, ..JobsReport::default() }
+    }
+
     pub(super) async fn own_jobs(&self, mut query: Query) -> JobsReport {
-        let role = |group: u32| Some(self.router.groups.get(group as usize)?.health.borrow().status.role);
-        query.groups.retain(|(group, _)| role(*group).is_some_and(|role| role != Role::Outside));
+        query.groups.retain(|(group, _)| self.is_member_of(*group));
         JobsReport { parts: Arc::clone(&self.router.node.history).search(query).await, ..JobsReport::default() }
     }
 

@@ -52,7 +52,7 @@ use crate::native::NodeIdentity;
 use super::background::backup::{BackupSource, Backups};
 use super::background::move_holds::MoveHolds;
 use super::disk::history::NodeHistory;
-use super::disk::{self, hangs};
+use super::disk::{self, hangs, wipe};
 use super::health::quotas::{Level, QuotaMetrics, near_limits};
 use super::health::security::Protection;
 use super::health::vitals::Examiner;
@@ -87,6 +87,9 @@ const GRACE: Duration = Duration::from_millis(250);
 
 /// How long a report waits for the node's cache. The node that asks waits for a second.
 const EXPLAIN_MAX: Duration = Duration::from_millis(500);
+
+/// How long one request for a backup waits for erased jobs to leave the state.
+const WIPE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The sources of a node's status.
 #[derive(Clone, Debug)]
@@ -245,6 +248,7 @@ impl NodeGateway {
         match question {
             Question::Status => {}
             Question::Jobs(query) => report.jobs = Some(self.own_jobs(*query).await),
+            Question::History(wanted) => report.jobs = Some(self.own_history(*wanted).await),
             Question::Workers(scope) => report.jobs = Some(self.own_workers(&scope)),
             Question::Rebuild => report.rebuild = self.rebuild_evidence(),
             Question::Readmit(readmit) => self.readmit(readmit).await,
@@ -444,16 +448,23 @@ impl Router {
         submitted: Submitted,
         deadline: Duration,
     ) -> Result<BackupBegun, Error> {
-        let index = match self.answer(submitted, deadline).await? {
-            Response::Backup(begun) => begun.index,
-            Response::BackupReplica(begun) => return self.backups()?.begin(group, begun.index).await,
+        let (index, is_of_replica) = match self.answer(submitted, deadline).await? {
+            Response::Backup(begun) => (begun.index, false),
+            Response::BackupReplica(begun) => (begun.index, true),
             other => return Err(mismatch(&other)),
         };
-        let mut health = self.groups[group.0 as usize].health.clone();
+        let handle = &self.groups[group.0 as usize];
+        let mut health = handle.health.clone();
         let applied = async { health.wait_for(|health| health.status.applied_index >= index).await.is_ok() };
-        if tokio::time::timeout(deadline, applied).await != Ok(true) {
+        if tokio::time::timeout(deadline, applied).await != Ok(true) && !is_of_replica {
             let what = format!("this node has not applied entry {index} of {group} yet: ask another node");
             return Err(Error::new(ErrorCode::NotReady, what));
+        }
+        // Without a leader, a wipe may never end, and this backup may be the last chance to save the data.
+        let has_leader = handle.health.borrow().status.leader.is_some();
+        if !wipe::before_backup(handle, WIPE_WAIT_MAX.min(deadline / 2)).await && has_leader {
+            let what = format!("this node is still removing erased jobs from {group}: try again");
+            return Err(Error::new(ErrorCode::StillWaiting, what));
         }
         self.backups()?.begin(group, index).await
     }
@@ -522,6 +533,9 @@ impl Gateway for NodeGateway {
             | Request::MapJobs(_)
             | Request::SearchJobs(_)
             | Request::ShowJobRecord(_)
+            | Request::EraseJobs(_)
+            | Request::RerunJob(_)
+            | Request::ListRetentions(_)
             | Request::ListWorkers(_)
             | Request::CheckPermissions(_) => Call::refused(of_the_authorizer()),
             Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),

@@ -41,6 +41,7 @@ fn bench_with(roster: Roster) -> Bench {
     let groups = channels
         .map(|(inbox, health)| GroupHandle {
             last_move: Arc::default(),
+            wiped: Arc::default(),
             inbox: Arc::clone(inbox),
             health: health.subscribe(),
             work: Arc::default(),

@@ -49,8 +49,9 @@ use crate::native::{NodeIdentity, Outbox, Permits, listener, session};
 use crate::node::background::kubernetes::Pod;
 use crate::node::background::transfers::Transfers;
 use crate::node::disk::free_space::{self, FreeSpace};
-use crate::node::disk::history::NodeHistory;
-use crate::node::disk::{Writers, hangs};
+use crate::node::disk::history::{Copier, NodeHistory};
+use crate::node::disk::wipe::Wiper;
+use crate::node::disk::{NodeDisk, Writers, hangs};
 use crate::node::health::process;
 use crate::node::health::security::Protection;
 use crate::node::health::timeline::SAMPLE_MS;
@@ -272,6 +273,7 @@ impl Node {
         };
         node.peer_tasks.spawn(boxed(warning));
         node.start_watchers(config, tls);
+        node.keep_history(&standing, &shared.outbox, shared.disk);
 
         let space = node.watch_free_space(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
@@ -308,11 +310,27 @@ impl Node {
         self.peer_tasks.spawn(boxed(take_samples(self.gateway.clone(), close())));
     }
 
+    /// Starts the tasks that write the history of jobs, fill its gaps, and remove erased jobs from all files.
+    fn keep_history(&self, standing: &Arc<Standing>, outbox: &Outbox, disk: Arc<NodeDisk>) {
+        let (history, groups, stop) = (&self.history, &self.groups, self.stages.stop_replicas.clone());
+        let copier = Copier {
+            history: Arc::clone(history),
+            groups: groups.clone(),
+            standing: Arc::clone(standing),
+            outbox: outbox.clone(),
+            identity: Arc::clone(&self.identity),
+        };
+        let wiper = Wiper { history: Arc::clone(history), groups: groups.clone(), disk };
+        self.peer_tasks.spawn(boxed(Arc::clone(history).run(self.stages.close_peers.clone())));
+        self.peer_tasks.spawn(boxed(async move {
+            stop.run_until_cancelled(async { tokio::join!(copier.run(), wiper.run()) }).await;
+        }));
+    }
+
     /// Starts to measure the free space of this node, to report it to the other nodes, and to keep the history within it.
     fn watch_free_space(&self, config: &ServeConfig, inboxes: Vec<Arc<Inbox>>) -> Arc<FreeSpace> {
         let space = Arc::new(FreeSpace::new(config.flags.node, inboxes));
         let mut gauge = free_space::Gauge::new(config, Arc::clone(&self.history));
-        self.peer_tasks.spawn(boxed(Arc::clone(&self.history).run(self.stages.close_peers.clone())));
         free_space::begin(&space, &mut gauge);
         self.peer_tasks.spawn(boxed(free_space::watch(Arc::clone(&space), gauge, self.stages.close_peers.clone())));
         space
@@ -438,6 +456,7 @@ impl Node {
     /// Stops writing to the data directory, without a drain or a goodbye.
     pub(crate) async fn halt(mut self) {
         self.stages.close_peers.cancel();
+        self.stages.stop_replicas.cancel();
         self.replica_tasks.shutdown().await;
         self.writers.stop();
     }

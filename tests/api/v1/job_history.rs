@@ -33,6 +33,11 @@ fn search(api: &Api, mut filter: Value) -> Value {
     }
 }
 
+/// A job as the routes of queues name it.
+fn named(job: &Value) -> Value {
+    json!({ "queue": job["queue"], "job": { "id": job["id"] } })
+}
+
 fn show(api: &Api, job: &Value) -> Value {
     api.ok("job/show", json!({ "queue": job["queue"], "id": job["id"] }))["job"].take()
 }
@@ -172,4 +177,109 @@ fn a_waiting_job_is_found_after_its_history_is_deleted() {
     }
     api.ok("topic/declare", json!({ "topic": "events" }));
     api.refused("job/set-retention", json!({ "queue": "events", "values": false }), "InvalidArgument");
+}
+
+#[test]
+fn a_prefix_is_erased_with_its_results_and_has_a_retention() {
+    let api = Api::start(3);
+    let done = |queue: &str| {
+        let id = api.send(queue, &task("card 4242"), json!({ "keep_ms": 60_000 }))["id"].take();
+        api.ok("queue/ack", with(&take(&api, queue), json!({ "result": { "value": { "text": "paid" } } })));
+        json!({ "queue": queue, "id": id })
+    };
+    // The last two share their placement key, and so the form of their results' keys.
+    let [pay, tagged, other] = ["shop.pay", "shop.{a}", "blog.{a}"].map(done);
+    let erased = api.ok("job/erase-all", json!({ "queue": "shop.*" }));
+    assert_eq!(erased, json!({ "jobs": [], "queues": ["shop.pay", "shop.{a}"], "records": 2, "results": 2 }));
+    assert_eq!(each(&search(&api, json!({})), "/queue"), json!(["blog.{a}"]));
+    let has_result = |job: &Value| api.ask("queue/state", &named(job)).text().contains("paid");
+    assert_eq!([&pay, &tagged, &other].map(has_result), [false, false, true]);
+    assert_eq!(api.ok("job/erase", json!({ "queue": "shop.{a}", "id": other["id"] }))["results"], 0);
+    assert_eq!(api.ok("job/erase-all", json!({ "queue": "shop.*" }))["records"], 0);
+
+    api.ok("job/set-retention", json!({ "queue": "shop.*", "values": false }));
+    assert_eq!(api.ok("job/retentions", json!({}))["retentions"], json!([{ "queue": "shop.*", "values": false }]));
+    finish(&api, "shop.new", &task("card 4242"));
+    let found = api.ok("job/search", json!({ "text": "card 4242" }));
+    assert_eq!((each(&found["jobs"], "/queue"), &found["unsearched"]["jobs"]), (json!(["blog.{a}"]), &json!(1)));
+}
+
+#[test]
+fn a_queue_has_the_jobs_of_its_earlier_partitions_until_it_is_deleted() {
+    let api = Api::start(3);
+    let unpartitioned = finish(&api, "orders", &task("first"));
+    api.ok("queue/declare", json!({ "queue": "orders", "policy": { "partitions": 4 } }));
+    (0..4).for_each(|number| drop(finish(&api, &format!("orders#{number}"), &task("later"))));
+    assert_eq!(api.ok("job/erase", unpartitioned)["records"], 1);
+    api.ok("queue/declare", json!({ "queue": "orders", "policy": { "partitions": 1 } }));
+    assert_eq!(search(&api, json!({ "queue": "orders" })).as_array().unwrap().len(), 4);
+    api.ok("queue/delete", json!({ "queue": "orders" }));
+    assert_eq!(search(&api, json!({})), json!([]));
+}
+
+#[test]
+fn a_job_is_found_by_its_end_and_its_tenant_and_has_its_log() {
+    let api = Api::start(1);
+    api.ok("job/set-retention", json!({ "queue": "private", "values": false }));
+    let [logged, private] = ["orders", "private"].map(|queue| {
+        let id = api.send(queue, &task("17"), json!({ "tenant": queue }))["id"].take();
+        let delivery = take(&api, queue);
+        api.ok("queue/ack", delivery.clone());
+        api.ok("queue/report-log", with(&delivery, json!({ "log": "é".repeat(5_000) + "." })));
+        show(&api, &json!({ "queue": queue, "id": id }))
+    });
+    assert_eq!(logged["attempts"][0]["log"], "é".repeat(4_095) + ".");
+    assert_eq!(private["attempts"][0].get("log"), None);
+    api.send("orders", &task("waits"), json!({}));
+    let ended_ms = logged["ended_ms"].as_u64().unwrap();
+    for (criterion, ids) in [
+        (json!({ "tenant": "orders" }), json!([logged["id"]])),
+        (json!({ "ended_since_ms": ended_ms - 100 }), json!([logged["id"]])),
+        (json!({ "ended_until_ms": ended_ms + 100 }), json!([logged["id"]])),
+        (json!({ "ended_since_ms": ended_ms + 100 }), json!([])),
+        (json!({ "ended_until_ms": ended_ms - 100 }), json!([])),
+    ] {
+        assert_eq!(each(&search(&api, with(&criterion, json!({ "queue": "orders" }))), "/id"), ids, "{criterion}");
+    }
+}
+
+#[test]
+fn a_finished_job_runs_again_with_its_body_unless_the_history_lacks_that() {
+    let api = Api::start(3);
+    let body = r#"{ "task": "ship", "kwargs": {"price": 1.10} }"#;
+    let options = json!({ "tenant": "acme", "key": "k", "priority": 3, "dedup_id": "once" });
+    let job = json!({ "queue": "orders", "id": api.send("orders", body, options)["id"] });
+    api.refused("job/rerun", job.clone(), "InvalidArgument");
+    api.ok("queue/ack", take(&api, "orders"));
+    let new = api.ok("job/rerun", job)["job"].take();
+    let message = api.ok("queue/peek", json!({ "queue": "orders" }))["messages"][0].take();
+    let sent = ["id", "tenant", "key", "priority"].map(|name| message[name].clone());
+    assert_eq!(json!([sent, message["body"]["text"]]), json!([[new["id"], "acme", "k", 3], body]));
+    api.ok("queue/ack", take(&api, "orders"));
+
+    api.ok("job/set-retention", json!({ "queue": "private", "values": false }));
+    for job in [finish(&api, "orders", &task(&"x".repeat(9_000))), finish(&api, "private", &task("17"))] {
+        api.refused("job/rerun", job, "InvalidArgument");
+    }
+    api.refused("job/rerun", json!({ "queue": "orders", "id": 1 }), "NoSuchJob");
+
+    let plan = api.ok("job/rerun-all", json!({ "task": "ship" }));
+    assert_eq!(json!([plan["count"], plan["sent"], plan["refused"]]), json!([2, 0, 2]));
+    api.refused("job/rerun-all", json!({ "task": "ship", "confirm": 4 }), "VersionMismatch");
+    assert_eq!(api.ok("job/rerun-all", json!({ "task": "ship", "confirm": 2 }))["sent"], 2);
+    assert_eq!(api.ok("queue/count", json!({ "queue": "orders" }))["messages"], 2);
+}
+
+#[test]
+fn a_dead_job_runs_again_in_its_own_queue_and_only_once_for_a_search() {
+    let api = Api::start(3);
+    api.ok("queue/declare", json!({ "queue": "failed" }));
+    api.ok("queue/amend", json!({ "queue": "pay", "settings": { "dead_to": "failed" } }));
+    let first = json!({ "queue": "pay", "id": api.send("pay", &task("17"), json!({}))["id"] });
+    api.ok("queue/nack", with(&take(&api, "pay"), json!({ "reject": true })));
+    let copy = wait::until_blocking("the move", SOON, || show(&api, &first).get("moved_to").cloned());
+    api.ok("queue/cancel", named(&copy));
+    api.refused("job/rerun", copy, "InvalidArgument");
+    assert_eq!(api.ok("job/rerun-all", json!({ "confirm": 1 }))["sent"], 1);
+    assert_eq!(api.ok("queue/count", json!({ "queue": "pay" }))["messages"], 1);
 }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `backup` | a backup under load has everything acknowledged before it, and can be restored; damage is found |
 //! | `damage` | a start, a backup or a recovery that refuses damaged data changes no file; one command brings the node back |
+//! | `erasure` | an erased job leaves every file of every node, and enters no later backup |
 //! | `full` | a node without room refuses what grows, and takes what makes room |
 //! | `hangs` | a node says that its disk does not answer; a log that nobody reads stops nothing |
 //! | `job_data` | the steps, progress and events of a job outlive an outage, a move to another group and a restore |
@@ -15,6 +16,7 @@
 
 mod backup;
 mod damage;
+mod erasure;
 mod full;
 mod hangs;
 mod job_data;

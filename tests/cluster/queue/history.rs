@@ -1,4 +1,8 @@
-//! The history of jobs through kills, restarts, damage and an upgrade.
+//! The history of jobs through kills, restarts, damage, new machines and an upgrade.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use rustix::process::Signal;
@@ -6,11 +10,12 @@ use trine_primitives::ids::NodeId;
 use trine_protocol::client::Client;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::operations::{self, ask};
-use trine_protocol::queue::{AckMany, Dequeue, JobFilter, JobsFound, SearchJobs, SetRetention};
+use trine_protocol::queue::{AckMany, Dequeue, EraseJobs, JobFilter, JobsFound, SearchJobs, SetRetention};
 use trine_replica::Roster;
 use trine_replica::start::{Bootstrap, MadeBy};
 use trine_storage::{Claim, DataDirectory};
 use trine_testkit::cluster::{Cluster, GROUPS, others};
+use trine_testkit::ports::CLIENT;
 use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};
 use trine_testkit::wait::{self, PATIENCE};
 
@@ -90,6 +95,57 @@ async fn a_search_finds_each_waiting_job_once_among_more_queues_than_a_listing_h
     }
     found.sort();
     assert_eq!(found, queues);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_whose_machines_are_all_replaced_under_load_has_its_whole_history() {
+    const CHANGE_WITHIN: Duration = Duration::from_secs(90);
+    let sandbox = Sandbox::busy(TRINE);
+    let mut nodes = Vec::from_iter((1..=3).map(|node| sandbox.serve(node, &[])));
+    sandbox.ready(&[1, 2, 3]).await;
+    let client = sandbox.patient_client(&[1, 2, 3, 4, 5, 6]).await;
+    finish(&client, 0).await;
+    // A wipe compacts the logs, so a new replica cannot record the first job by itself.
+    operations::erase_jobs(&client, EraseJobs::new("others.*", None)).await.unwrap();
+    let have_wiped = async || nodes.iter().all(|node| node.printed().contains("erased jobs have left")).then_some(());
+    wait::until("the wipes", CHANGE_WITHIN, have_wiped).await;
+
+    let is_over = Arc::new(AtomicBool::new(false));
+    let (worker, stop) = (client.clone(), is_over.clone());
+    let load = tokio::spawn(async move {
+        let mut count = 1;
+        while !stop.load(Ordering::Relaxed) {
+            finish(&worker, count).await;
+            count += 1;
+        }
+        count
+    });
+    for old in 1..=3 {
+        let new = old + 3;
+        nodes.push(sandbox.serve(new, &[]));
+        wait::until("the new node", CHANGE_WITHIN, async || sandbox.status(new).await).await;
+        let (address, endpoints) = (sandbox.address(CLIENT, new).to_string(), sandbox.endpoints(&[old + 1, old + 2]));
+        let ended = sandbox.run(["cluster", "replace", &format!("node{old}"), &address, "--endpoints", &endpoints]);
+        assert_eq!(ended.code, 0, "{ended:?}");
+        assert!(nodes[old - 1].exit_within(CHANGE_WITHIN).success());
+    }
+    is_over.store(true, Ordering::Relaxed);
+    let count = load.await.unwrap();
+
+    let mut filter = JobFilter::default();
+    (filter.queue, filter.state) = ("orders".into(), "done".into());
+    let (mut search, mut found) = (SearchJobs::new(filter, 0), Vec::new());
+    loop {
+        let page = ask(&client, search.clone()).await.unwrap();
+        assert!(page.jobs.iter().all(|job| job.sent_ms >= page.complete_since_ms && job.attempts.len() == 1));
+        found.extend(page.jobs.iter().map(|job| job.arguments.parse::<u32>().unwrap()));
+        search.after = page.next;
+        if search.after.is_empty() {
+            break;
+        }
+    }
+    found.sort_unstable();
+    assert_eq!(found, Vec::from_iter(0..count));
 }
 
 #[tokio::test]

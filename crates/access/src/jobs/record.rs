@@ -14,7 +14,7 @@ use trine_runtime::clock;
 use super::Finder;
 
 /// Whether a job is in its queue according to its record.
-fn seems_queued(job: &JobRecord) -> bool {
+pub(super) fn seems_queued(job: &JobRecord) -> bool {
     is_unfinished(&job.state) || (job.state == JobState::Dead.name() && job.moved_to.is_none())
 }
 

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::limits::JOBS_FOUND_MAX;
 use trine_protocol::needs::Action;
 use trine_protocol::operations::{ask, partition_count, partition_names};
+use trine_protocol::placement::partition;
 use trine_protocol::queue::{
     JobFilter, JobRecord, JobsFound, ListQueues, MessageFilter, QueueLine, SearchJobs, SearchMessages, SearchPlace,
-    SearchState, Wanted,
+    SearchState, Unsearched, Wanted,
 };
 use trine_protocol::{Error, ErrorCode};
 use trine_queue::history::{Position, Query, Scope, abridge, is_unfinished};
@@ -30,6 +31,8 @@ struct Cursor {
     before: Option<Position>,
     /// Once the history is done: the first queue that is left, and the place in it.
     in_queues: Option<(String, Option<SearchPlace>)>,
+    #[serde(default)]
+    unsearched: Unsearched,
 }
 
 impl Cursor {
@@ -65,6 +68,7 @@ fn message_filter(filter: &JobFilter) -> Option<MessageFilter> {
     messages.ids.clone_from(&filter.ids);
     messages.unique.clone_from(&filter.unique);
     messages.task.clone_from(&filter.task);
+    messages.tenant.clone_from(&filter.tenant);
     messages.text.clone_from(&filter.text);
     Some(messages)
 }
@@ -83,9 +87,16 @@ impl Finder<'_> {
         let mut jobs = Vec::new();
         if cursor.in_queues.is_none() {
             let of_named = BTreeSet::from_iter(named.iter().map(|queue| self.ring.group_of_queue(queue)));
-            let groups = (0..self.ring.groups()).filter(|group| named.is_empty() || of_named.contains(group));
+            let (groups, mut others): (Vec<u32>, Vec<u32>) =
+                (0..self.ring.groups()).partition(|group| named.is_empty() || of_named.contains(group));
+            // The other groups have the jobs of partitions that were removed since.
+            if lists_a_state(&query.filter) || partition(&query.filter.queue).is_some() {
+                others.clear();
+            }
             let count_max = if lists_a_state(&query.filter) { 0 } else { count_max };
-            let page = self.history(groups.collect(), Query { count_max, ..query.clone() }).await?;
+            let (page, silent) = self.history_with(groups, &others, Query { count_max, ..query.clone() }).await?;
+            cursor.unsearched.jobs += page.without_arguments;
+            cursor.unsearched.groups = cursor.unsearched.groups.max(silent);
             jobs = page.jobs;
             cursor.complete_since_ms = cursor.complete_since_ms.max(page.complete_since_ms);
             cursor.before = page.next;
@@ -103,6 +114,7 @@ impl Finder<'_> {
         let mut found = JobsFound::default();
         found.jobs = jobs;
         found.complete_since_ms = cursor.complete_since_ms;
+        found.unsearched = Some(cursor.unsearched).filter(|unsearched| *unsearched != Unsearched::default());
         if cursor.before.is_some() || cursor.in_queues.is_some() {
             found.next = cursor.text();
         }

@@ -226,6 +226,19 @@ impl Memory {
         self.slabs.rewrite.get_or_insert(Rewrite { below: self.slabs.next, from_key: String::new() });
     }
 
+    /// The same, also for the slabs that a rewrite under way has written.
+    pub fn rewrite_all_slabs(&mut self) {
+        if !self.slabs.lengths.is_empty() {
+            self.slabs.rewrite = None;
+            self.rewrite_slabs();
+        }
+    }
+
+    /// Whether further checkpoints have to follow before the old slabs are gone.
+    pub fn is_rewriting_slabs(&self) -> bool {
+        self.slabs.rewrite.is_some()
+    }
+
     /// Whether the state needs the slab with this number.
     pub fn has_slab(&self, number: u64) -> bool {
         self.slabs.lengths.contains_key(&number)

@@ -9,8 +9,8 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{self, Acks, Call as _, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
 use trine_protocol::placement::Ring;
 use trine_protocol::queue::{
-    Ack, AckWhich, Attributes, CacheWrite, Decline, Declined, Delivery, DeliveryTerms, Dequeue, Extend, Extended, Nack,
-    Nacked, QueueReceipt, Receipt, Suspicion, Transact,
+    Ack, AckWhich, AttemptsReported, Attributes, CacheWrite, Decline, Declined, Delivery, DeliveryTerms, Dequeue,
+    Extend, Extended, Nack, Nacked, QueueReceipt, Receipt, Suspicion, Transact,
 };
 use trine_protocol::{Error, ErrorCode};
 use trine_replica::claim::Won;
@@ -199,6 +199,18 @@ routes! {
             true => reject_unstored(caller, nack, &traceback).await?,
             false => operations::fail(caller.node, caller.ring()?, nack, defaults, &traceback).await?,
         },
+    }
+
+    /// Adds the last lines that an attempt has logged to its job's history, if the queue keeps values.
+    changes "/v1/queue/report-log" {
+        example: r#"{"queue": "jobs", "receipt": "a-c", "log": "charged 17"}"#,
+        request: ReportLogRequest(of: QueueReceipt, log: String) {
+            queue: QUEUE;
+            receipt: RECEIPT => of.receipt = read_receipt(receipt, &mut of.queue);
+            *log: PROSE, "The node keeps the last 8 KiB.";
+        },
+        answer: LogReported(_reported: AttemptsReported) {},
+        execute: |caller| operations::report_log(caller.node, &of, &log).await?,
     }
 
     /// Returns a delivery for which no handler has begun, such as a job with an unknown task. It uses no attempt.

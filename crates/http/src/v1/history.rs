@@ -25,7 +25,7 @@ answers! {
         *task_outcome?: TEXT, "For a task of Celery: `done`, `failed`, `retried`, `cancelled`, or else `acknowledged`.";
         attempts: NUMBER, "Its deliveries.";
         duration_ms?: NUMBER, "Of the attempt that has ended it, from its delivery on.";
-        age_ms: NUMBER, "Its time in the queue.";
+        age_ms: NUMBER, "The time from its send to its end.";
         ended_ms: WALL_MS;
     };
     TASK = TaskFigures(figures: TaskFigures, acknowledged: u64) {

@@ -1,15 +1,16 @@
 //! The history of jobs: the search in all queues, one job's record, the figures of tasks, and what is kept.
 
 use trine_protocol::limits::{
-    JOBS_FOUND_MAX, REASON_BYTES_MAX, RECORDED_BYTES_MAX, TASK_SAMPLE_MS, UNIQUE_KEY_BYTES_MAX,
+    JOBS_FOUND_MAX, REASON_BYTES_MAX, RECORDED_BYTES_MAX, TASK_SAMPLE_MS, TENANT_BYTES_MAX, UNIQUE_KEY_BYTES_MAX,
 };
 use trine_protocol::operations;
 use trine_protocol::queue::{
-    AttemptRecord, JobFilter, JobPlace, JobRecord, JobRecordShown, JobsFound, Lineage, Retention, SearchJobs,
-    SetRetention, ShowJobRecord, ShowRetention, StepRecord, TaskSample, TaskTraffic, TasksShown,
+    AttemptRecord, EraseJobs, JobFilter, JobPlace, JobRecord, JobRecordShown, JobsErased, JobsFound, Lineage,
+    ListRetentions, Retention, RetentionLine, Retentions, SearchJobs, SetRetention, ShowJobRecord, ShowRetention,
+    StepRecord, TaskSample, TaskTraffic, TasksShown, Unsearched,
 };
 
-use super::common::{ID, NAME, OF_QUEUE, QUEUE};
+use super::common::{ID, NAME, OF_QUEUE};
 use super::form::{FLAG, Form, NUMBER, TEXT, choice, nonempty, range};
 use super::jobs::TIME_MS;
 use super::shape::Rule;
@@ -19,13 +20,14 @@ pub(super) const QUEUE_OR_PARTITION: Form = NAME.about("Its queue, or its partit
 const WALL_MS: Form = NUMBER.about("Milliseconds since 1970.");
 const COMPLETE_SINCE_MS: Form =
     NUMBER.about("The history is complete for the jobs that were sent from this time on, in milliseconds since 1970.");
-const OWN_OR_DEFAULT: Form = NAME.about("Name of the queue. Without it, the default for all queues.");
+const OWN_OR_DEFAULT: Form =
+    NAME.about("Name of the queue, or a prefix with `*`. Without it, the default for all queues.");
 const KEEP_MS: Form = TIME_MS.about("How long a job is kept after it has left its queue; 0 for no history.");
 const MESSAGES: Form = FLAG.about("Whether plain messages are kept too, and not only the jobs of tasks.");
-const VALUES: Form = FLAG.about("Whether arguments, results and the values of steps are kept.");
+const VALUES: Form = FLAG.about("Whether arguments, results, logs and the values of steps are kept.");
 
 requests! {
-    FILTER = JobFilter(filter: JobFilter) {
+    pub(super) FILTER = JobFilter(filter: JobFilter) {
         queue?: NAME, "By default all queues that the client may see.";
         ids?: NUMBER.list_of(1, JOBS_FOUND_MAX as usize), "Only these.";
         unique?: nonempty(UNIQUE_KEY_BYTES_MAX), "Only those with this unique key or Celery task id.";
@@ -35,6 +37,9 @@ requests! {
         schedule?: NAME, "Only those that this schedule has sent.";
         since_ms?: NUMBER, "Only those sent at this time or later, in milliseconds since 1970.";
         until_ms?: NUMBER, "Only those sent before this time.";
+        ended_since_ms?: NUMBER, "Only those that have ended at this time or later.";
+        ended_until_ms?: NUMBER, "Only those that have ended before this time.";
+        tenant?: nonempty(TENANT_BYTES_MAX), "Only the jobs of this tenant.";
         roots?: FLAG, "Only those without a parent." => filter.lineage = bool::then_some(roots, Lineage::Roots);
         parent?: PARENT, "Only the children of this job." => filter.lineage = Some(Lineage::ChildrenOf(parent));
     } where Rule::NotBoth("roots", "parent");
@@ -42,7 +47,7 @@ requests! {
 }
 
 answers! {
-    LINK = JobLink(job: JobPlace) { queue: QUEUE_OR_PARTITION; id: ID };
+    pub(super) LINK = JobLink(job: JobPlace) { queue: QUEUE_OR_PARTITION; id: ID };
     ATTEMPT = AttemptRecord(attempt: AttemptRecord) {
         worker?: TEXT, "The consumer's name.";
         began_ms?: WALL_MS;
@@ -50,6 +55,7 @@ answers! {
         outcome: TEXT, "`running`, `failed`, `timed_out`, `waited`, or else the state in which it has left the job.";
         error?: TEXT, "The reason of its failure.";
         traceback?: TEXT, "The traceback of that failure.";
+        log?: TEXT, "The last lines that it has logged, if its worker reports them.";
     };
     STEP = StepRecord(step: StepRecord) {
         name: TEXT, "Its name.";
@@ -94,10 +100,15 @@ answers! {
         children: LINK.list(), "The jobs that it has called, and the first members of its join.";
         earlier: LINK.list(), "Where it was before it moved here.";
     };
+    UNSEARCHED = Unsearched(unsearched: Unsearched) {
+        jobs: NUMBER, "Jobs that meet all criteria but `text`, and whose arguments the history lacks in whole or in part.";
+        groups: NUMBER, "Groups that have not answered, in which the queue may once have had partitions.";
+    };
     pub(super) FOUND = JobsFound(found: JobsFound) {
         jobs: SUMMARY.list(), "Those with a history newest first, and then the other messages of each queue.";
         next?: TEXT, "Present until the search has ended. Repeat the request with it as `after`.";
         complete_since_ms: COMPLETE_SINCE_MS;
+        unsearched?: UNSEARCHED, "Where this page and those before it may have missed a match.";
     };
     pub(super) SHOWN = JobRecordShown(shown: JobRecordShown) {
         job?: RECORD, "Absent if the job is neither in its queue nor in the history.";
@@ -116,8 +127,21 @@ answers! {
         samples: SAMPLE.list(), "Oldest first; the last may be under way. A time without traffic has none.";
     };
     pub(super) RETENTION = Retention(retention: Retention) { keep_ms: KEEP_MS; messages: MESSAGES; values: VALUES };
-    pub(super) ERASED = HistoryErased(jobs: Vec<JobPlace>) {
-        *jobs: LINK.list(), "The job under each id that it has had; empty for a whole queue.";
+    SETTINGS = RetentionLine(line: RetentionLine) {
+        queue?: OWN_OR_DEFAULT;
+        keep_ms?: KEEP_MS;
+        messages?: MESSAGES;
+        values?: VALUES;
+    };
+    pub(super) RETENTIONS = Retentions(listed: Retentions) {
+        retentions: SETTINGS.list(), "Ordered by name. Each has only the settings that were made under that name.";
+    };
+    pub(super) ERASED = HistoryErased(erased: JobsErased) {
+        jobs: LINK.list(), "The job under each id that it has had; empty for a whole queue.";
+        queues: TEXT.list(), "The first queues and partitions that had records; empty for one job.";
+        records: NUMBER, "The records that were erased.";
+        is_estimate?: FLAG, "There were more records or queues than this says.";
+        results: NUMBER, "The results that were deleted.";
     };
 }
 
@@ -160,6 +184,13 @@ routes! {
         answer: RETENTION,
     }
 
+    /// Lists the retentions that somebody has set.
+    reads "/v1/job/retentions" {
+        example: "{}",
+        request: RetentionsRequest(_list: ListRetentions) {},
+        answer: RETENTIONS,
+    }
+
     /// Changes what the history keeps. Repeat the request if it fails, because some groups may not have the change.
     changes "/v1/job/set-retention" {
         example: r#"{"queue": "jobs", "keep_ms": 604800000, "values": false}"#,
@@ -174,19 +205,19 @@ routes! {
         execute: |caller| operations::set_retention(caller.node, caller.groups(), &set).await?,
     }
 
-    /// Erases the history of a job, also in the queues that it has moved through. Repeat the request if it fails.
+    /// Erases a finished job with its result and its stream, also in the queues that it has moved through. Repeat the request if it fails.
     changes "/v1/job/erase" {
         example: r#"{"queue": "jobs", "id": 17}"#,
         request: EraseJobRequest(job: JobPlace) { queue: QUEUE_OR_PARTITION; id: ID },
         answer: ERASED,
-        execute: |caller| operations::erase_job(caller.node, job).await?,
+        execute: |caller| operations::erase_jobs(caller.node, EraseJobs::new(job.queue, Some(job.id))).await?,
     }
 
-    /// Erases the history of all jobs that were sent to a queue so far. Repeat the request if it fails.
+    /// Erases the history, the results and the streams of all jobs that were sent so far. Repeat the request if it fails.
     changes "/v1/job/erase-all" {
         example: r#"{"queue": "jobs"}"#,
-        request: EraseAllRequest(queue: String) { *queue: QUEUE },
+        request: EraseAllRequest(queue: String) { *queue: NAME, "Name of the queue, or a prefix with `*`." },
         answer: ERASED,
-        execute: |caller| operations::erase_queue(caller.node, caller.groups(), &queue).await.map(|()| Vec::new())?,
+        execute: |caller| operations::erase_jobs(caller.node, EraseJobs::new(queue, None)).await?,
     }
 }

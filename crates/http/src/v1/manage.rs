@@ -105,15 +105,19 @@ routes! {
         },
     }
 
-    /// Deletes a queue with its messages and deduplication ids. Repeat it if it fails half-way.
+    /// Deletes a queue with its messages, its deduplication ids and its history. Repeat it if it fails half-way.
     changes "/v1/queue/delete" {
         example: r#"{"queue": "jobs"}"#,
         request: OF_QUEUE(queue),
         answer: PROGRESS,
         execute: |caller| {
             let fed = feeds::of_removal(caller.node, caller.groups(), &queue).await;
+            let had_history = operations::has_history(caller.node, &queue).await;
             let deleted = operations::delete(caller.node, &queue, &caller.has_time()).await?;
-            match deleted.existed || fed.is_some() {
+            if !deleted.progress.more && had_history != Some(false) {
+                operations::erase_queue(caller.node, caller.groups(), &queue).await?;
+            }
+            match deleted.existed || fed.is_some() || had_history == Some(true) {
                 true => (deleted.progress, fed),
                 false => (deleted.progress, Some(no_queue(caller.node, caller.groups(), &queue).await)),
             }

@@ -51,6 +51,7 @@ pub mod objects;
 mod policy;
 mod profile;
 mod queries;
+mod reruns;
 mod schedules;
 mod search;
 mod send;
@@ -108,6 +109,7 @@ const TABLE: &[&[Route]] = &[
     manage::ROUTES,
     profile::ROUTES,
     job_history::ROUTES,
+    reruns::ROUTES,
     workers::ROUTES,
     topics::ROUTES,
     schedules::ROUTES,

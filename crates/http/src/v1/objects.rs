@@ -2,16 +2,16 @@
 
 use serde_json::Value;
 use trine_protocol::cluster::Timeline;
-use trine_protocol::operations::{Changed, Deleted, Finished, History, Publication, Searched};
+use trine_protocol::operations::{Changed, Deleted, Finished, History, Publication, RerunPlan, Searched};
 use trine_protocol::queue::{
-    Feed, JobPlace, JobRecordShown, JobsFound, QueueSubscribed, QueueUnsubscribed, Retention, TopicDeclared,
-    TopicDescribed, TopicLine, Workers,
+    Feed, JobRecordShown, JobRerun, JobsErased, JobsFound, QueueSubscribed, QueueUnsubscribed, Retention, Retentions,
+    TopicDeclared, TopicDescribed, TopicLine, Workers,
 };
 
 pub use super::events::value_on_one_line;
 use super::form::Shown;
 use super::json::Encoding;
-use super::{history, job_history, queries, search, topics, workers};
+use super::{history, job_history, queries, reruns, search, topics, workers};
 
 fn object<T>(form: Shown<T>, value: &T) -> Value {
     form.render(value, Encoding::Text).into_value()
@@ -34,7 +34,10 @@ objects! {
     jobs_found(JobsFound) = job_history::FOUND;
     job_record(JobRecordShown) = job_history::SHOWN;
     retention(Retention) = job_history::RETENTION;
-    erased(Vec<JobPlace>) = job_history::ERASED;
+    retentions(Retentions) = job_history::RETENTIONS;
+    erased(JobsErased) = job_history::ERASED;
+    rerun(JobRerun) = reruns::RERUN;
+    reruns((RerunPlan, u64)) = reruns::RERUNS;
     workers(Workers) = workers::WORKERS;
     traffic(History) = history::QUEUE_TRAFFIC;
     timeline(Timeline) = history::TIMELINE;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trine_primitives::ids::At;
+use trine_primitives::ids::{At, Index};
 use trine_protocol::queue::{
     AttemptsReported, EraseHistory, HistoryErased, Receipt, ReportAttempts, RetentionSet, SetRetention,
 };
@@ -41,9 +41,7 @@ impl Handle for SetRetention {
             identity: store.ledger.identity(),
         };
         if !self.queue.is_empty() && old.is_none() && check_room(store).is_err() {
-            // A row without settings only tells from when its queue is complete.
-            let is_unset = |it: &Chosen| (it.keep_ms, it.messages, it.values) == (None, None, None);
-            for (queue, _) in before.chosen.iter().filter(|(_, chosen)| is_unset(chosen)) {
+            for (queue, _) in before.chosen.iter().filter(|(_, chosen)| chosen.is_unset()) {
                 store.retentions.remove(queue);
             }
             check_room(store)?;
@@ -67,29 +65,43 @@ fn check_room(store: &Store) -> Result<(), Error> {
     Err(Error::new(ErrorCode::TooLarge, why))
 }
 
+/// Takes several entries if the group has many deduplication ids or traces. The last one orders the erasure.
 impl Handle for EraseHistory {
-    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<HistoryErased, Error> {
+    fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<HistoryErased, Error> {
         self.check()?;
-        engine.store.check_is_no_topic(&self.queue, "erasing the history")?;
-        let newest = engine.store.first_id(at);
-        let (first, last) = match self.id {
-            // Its arguments would still be there, and would be recorded again if it moved.
-            Some(id) if engine.store.is_live(id) && *engine.store.queue_of(id).name == *self.queue => {
-                let why = format!(
-                    "job {id} is still in queue '{}': cancel it or let it finish, and then erase it",
-                    self.queue
-                );
-                return Err(Error::new(ErrorCode::InvalidArgument, why));
-            }
-            Some(id) => engine.store.find_unpartitioned(&self.queue).map(|_| (id, id.min(newest)))?,
-            None => (0, newest),
-        };
-        let erasure = Erasure { index: at.index, queue: self.queue.clone(), first, last };
-        engine.jobs.steps.erase_streams(&self.queue, first, last);
-        engine.record_erasure(&erasure);
-        engine.store.remember_erasure(erasure);
+        let store = &engine.store;
+        if !self.is_prefix {
+            store.check_is_no_topic(&self.queue, "erasing the history")?;
+        }
+        let (first, last) = self.id.map_or((0, from.began), |id| (id, id.min(from.began)));
+        let erasure = Erasure { index: at.index, queue: self.queue.clone(), first, last, is_prefix: self.is_prefix };
+        if let Some(id) = self.id {
+            check_has_left(store, &erasure, id)?;
+        }
+        if store.rules.erases_thoroughly
+            && let Some(through) = engine.erase_keys(&erasure, from.through)
+        {
+            engine.unfinished = Some(Progress { through, ..from });
+        } else {
+            engine.erase(erasure);
+        }
         Ok(HistoryErased::default())
     }
+}
+
+/// The arguments of a job in its queue would still be there, and would be recorded again if it moved.
+fn check_has_left(store: &Store, erasure: &Erasure, id: Index) -> Result<(), Error> {
+    let is_named =
+        |queue: &str| if store.rules.erases_thoroughly { erasure.covers(queue) } else { queue == erasure.queue };
+    if store.is_live(id) && is_named(&store.queue_of(id).name) {
+        let why =
+            format!("job {id} is still in queue '{}': cancel it or let it finish, and then erase it", erasure.queue);
+        return Err(Error::new(ErrorCode::InvalidArgument, why));
+    }
+    if !store.rules.erases_thoroughly {
+        store.find_unpartitioned(&erasure.queue)?;
+    }
+    Ok(())
 }
 
 impl Handle for ReportAttempts {

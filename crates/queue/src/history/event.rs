@@ -1,18 +1,19 @@
 //! What a replica records. Files store a [`What`] by the names of its cases and the positions of its fields, so a new
 //! field goes last, with a default. Times are elapsed times, which never go back and are the same on every replica.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::Identity;
-use trine_protocol::limits::NAME_BYTES_MAX;
+use trine_protocol::limits::{NAME_BYTES_MAX, RECORDED_BYTES_MAX};
 use trine_protocol::placement::partition;
-use trine_protocol::queue::{AttemptReport, Header, JobPlace, JobState, SCHEDULE_HEADER, StepRecord};
+use trine_protocol::queue::{AttemptReport, BackOff, Header, JobPlace, JobState, SCHEDULE_HEADER, StepRecord};
 use trine_task_formats::describe;
 
-use super::Retentions;
+use super::{Gap, Retentions};
 
 /// About what an event takes in memory, beside its long values.
 const EVENT_BYTES: usize = 256;
@@ -64,6 +65,22 @@ pub enum What {
         name: String,
         start: String,
     },
+    /// It follows the send of a job that can run again.
+    Original(Box<Original>),
+    /// Its caller has gone on without it, or was cancelled.
+    GivenUp,
+}
+
+/// What it takes beside a record to send its job again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Original {
+    pub body: Bytes,
+    /// Those of its sender.
+    pub headers: Vec<Header>,
+    pub priority: u8,
+    pub max_deliveries: u32,
+    pub back_off: Option<BackOff>,
+    pub keep_ms: u64,
 }
 
 /// A job as it was sent.
@@ -82,11 +99,15 @@ pub struct Sent {
     pub trace_id: String,
     pub parent: Option<JobPlace>,
     pub earlier: Vec<JobPlace>,
-    /// Whether its arguments, its result and the values of its steps are kept.
+    /// Whether its arguments, its result, its logs and the values of its steps are kept. A search expects this to be
+    /// the last byte of the event.
     pub has_values: bool,
     /// For [`Sent::read_body`], which is too slow for the replica's task.
     #[serde(skip)]
-    pub body: Bytes,
+    pub unread_body: Option<Bytes>,
+    /// None if the job cannot run again. The body is added when it is read.
+    #[serde(skip)]
+    pub original: Option<Original>,
     #[serde(skip)]
     pub sender: Identity,
 }
@@ -116,6 +137,9 @@ pub struct Erasure {
     pub queue: String,
     pub first: Index,
     pub last: Index,
+    /// Whether `queue` is the start of the names.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_prefix: bool,
 }
 
 /// A log entry.
@@ -141,6 +165,8 @@ pub struct Batch {
     /// When the group has reached the feature level of the history, if that was in this batch; otherwise 0.
     pub began_ms: u64,
     pub events: Vec<Event>,
+    /// The times of the events that were dropped from it, because the disk did not keep up.
+    pub dropped: BTreeMap<Arc<str>, Gap>,
     /// They count after the events. With a `start`, these are all that the group remembers.
     pub erasures: Vec<Erasure>,
     /// The last applied entry.
@@ -152,7 +178,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Adds the next batch, which must have no start.
+    /// Adds the next batch, which must have no start and must have dropped nothing.
     pub fn append(&mut self, mut next: Self) {
         self.began_ms = self.began_ms.max(next.began_ms);
         self.events.append(&mut next.events);
@@ -164,21 +190,54 @@ impl Batch {
 
     /// About the memory that it holds.
     pub fn bytes(&self) -> usize {
-        let long_values = |event: &Event| match &event.what {
-            What::Sent(sent) => sent.body.len(),
+        self.erasures.len() * EVENT_BYTES + self.events.iter().map(Event::bytes).sum::<usize>()
+    }
+
+    /// Replaces each body with the part of it that the history keeps.
+    pub fn read_bodies(&mut self) {
+        for event in &mut self.events {
+            if let What::Sent(sent) = &mut event.what {
+                sent.read_body();
+            }
+        }
+    }
+
+    /// Drops the events of these queues, and notes that.
+    pub fn drop_events(&mut self, is_dropped: &dyn Fn(&str) -> bool) {
+        for Event { queue, at_ms, .. } in self.events.extract_if(.., |event| is_dropped(&event.queue)) {
+            self.dropped.entry(queue).or_insert(Gap { from_ms: at_ms, to_ms: at_ms }).to_ms = at_ms;
+        }
+    }
+}
+
+impl Event {
+    /// About the memory that it holds.
+    pub fn bytes(&self) -> usize {
+        let long_values = match &self.what {
+            // Once a body is read, the event has the arguments as a text, and perhaps the body beside them.
+            What::Sent(sent) => sent.unread_body.as_ref().map_or(2 * sent.arguments.len(), Bytes::len),
             What::Result(text) | What::StepValue { start: text, .. } => text.len(),
             What::Reported(report) => report.bytes(),
             What::Ended { ending: Some(ending), .. } => (ending.steps.len() + ending.members.len()) * EVENT_BYTES,
             _ => 0,
         };
-        (self.events.len() + self.erasures.len()) * EVENT_BYTES + self.events.iter().map(long_values).sum::<usize>()
+        EVENT_BYTES + long_values
     }
 }
 
 impl Erasure {
     /// Whether it is about this queue or partition.
     pub fn covers(&self, queue: &str) -> bool {
-        queue == self.queue || partition(queue).is_some_and(|(whole, _)| whole == self.queue)
+        match queue.strip_prefix(&self.queue) {
+            Some(_) if self.is_prefix => true,
+            Some(rest) => rest.is_empty() || partition(queue).is_some_and(|(whole, _)| whole == self.queue),
+            None => false,
+        }
+    }
+
+    /// Whether it is about this job.
+    pub fn has(&self, queue: &str, id: Index) -> bool {
+        (self.first..=self.last).contains(&id) && self.covers(queue)
     }
 }
 
@@ -189,7 +248,7 @@ impl Sent {
             |name| Header::find(headers, name).filter(|value| value.len() <= 2 * NAME_BYTES_MAX).unwrap_or_default();
         let caller = header(Header::CALLER).split_once('@');
         Self {
-            body,
+            unread_body: Some(body),
             unique: header(Header::UNIQUE).to_owned(),
             schedule: header(SCHEDULE_HEADER).to_owned(),
             trace_id: trace_id_in(header("traceparent")),
@@ -198,9 +257,10 @@ impl Sent {
         }
     }
 
-    /// Replaces the body with what it says.
+    /// Replaces the body with what it says. Further calls do nothing.
     pub fn read_body(&mut self) {
-        let said = describe(&std::mem::take(&mut self.body), self.has_values);
+        let Some(body) = self.unread_body.take() else { return };
+        let said = describe(&body, self.has_values);
         let task = said.task.unwrap_or_default();
         self.task = task.name;
         self.reports_outcome = task.reports_outcome;
@@ -214,6 +274,18 @@ impl Sent {
         if self.reports_outcome || self.parent.is_some() {
             self.unique.clear();
         }
+        // The sender of a Celery task may hide arguments from those who watch it, and its body has them all.
+        let keeps_body = self.has_values && !self.reports_outcome && body.len() <= RECORDED_BYTES_MAX;
+        self.original = self.original.take().filter(|_| keeps_body).map(|original| Original { body, ..original });
+    }
+}
+
+impl Original {
+    /// Whether a header belongs to a job's sender, and not to its parent, its schedule, its moves or its trace.
+    pub(crate) fn keeps(header: &Header) -> bool {
+        let name = header.name.as_str();
+        let is_of_trine = name.starts_with("trine:") || name.starts_with("trine-") || name == Header::SQS_SENDER;
+        name == Header::ROUTING_KEY || !(is_of_trine || matches!(name, "traceparent" | "tracestate"))
     }
 }
 

@@ -9,7 +9,7 @@ use trine_protocol::queue::{
 };
 use trine_task_formats::{cut, failure_of, text_of};
 
-use super::{Ending, Sent, What};
+use super::{Ending, Original, Rerun, Sent, What};
 
 const RUNNING: &str = "running";
 const ACKNOWLEDGED: &str = "acknowledged";
@@ -34,6 +34,8 @@ pub struct Life {
     functions_ended_ms: BTreeMap<String, u64>,
     /// The starts of their large results.
     large_values: BTreeMap<String, String>,
+    original: Option<Box<Original>>,
+    is_given_up: bool,
     /// When it has left its queue.
     pub left_ms: Option<u64>,
     /// The time of its last event.
@@ -94,12 +96,15 @@ impl Life {
                 self.large_values.entry(name).or_insert(start);
             }
             What::Result(result) => self.record.result = result,
-            What::Reported(report) => drop(self.reports.insert(report.receipt.token, (at_ms, *report))),
+            What::Reported(report) => self.note_report(at_ms, *report),
             What::Ended { state, attempts, ending } => {
                 self.record.attempt_count = attempts;
                 self.end(at_ms, state, ending.map(|ending| *ending).unwrap_or_default());
             }
+            What::Original(original) => self.original = Some(original),
+            What::GivenUp => self.is_given_up = true,
             What::Revived => {
+                self.is_given_up = false;
                 self.record.state.clear();
                 self.record.ended_ms = 0;
             }
@@ -107,6 +112,18 @@ impl Life {
             What::Missing => {}
         }
         self.last_ms = at_ms;
+    }
+
+    /// Whether the record has all that a search of its arguments could find.
+    pub fn has_whole_arguments(&self) -> bool {
+        let arguments = &self.record.arguments;
+        // Celery shows long and deeply nested values as three dots.
+        self.has_values && !arguments.ends_with('…') && !(self.reports_outcome && arguments.contains("..."))
+    }
+
+    /// What running the job again takes beside its record.
+    pub fn take_rerun(&mut self) -> Rerun {
+        Rerun { original: self.original.take(), has_values: self.has_values, is_given_up: self.is_given_up }
     }
 
     fn end_attempt(&mut self, token: u64, at_ms: u64, outcome: &str, error: String) {
@@ -165,11 +182,27 @@ impl Life {
         }
     }
 
+    /// A worker may send the traceback and the log of one attempt in separate reports.
+    fn note_report(&mut self, at_ms: u64, mut report: AttemptReport) {
+        let token = report.receipt.token;
+        if let Some((_, earlier)) = self.reports.remove(&token) {
+            for (text, earlier) in [(&mut report.traceback, earlier.traceback), (&mut report.log, earlier.log)] {
+                if text.is_empty() {
+                    *text = earlier;
+                }
+            }
+        }
+        self.reports.insert(token, (at_ms, report));
+    }
+
     fn add_report(&mut self, at_ms: u64, report: AttemptReport) {
         let token = report.receipt.token;
         let is_last = self.attempts.last_key_value().is_some_and(|(last, _)| *last == token);
         let Some(attempt) = self.attempts.get_mut(&token) else { return };
         attempt.traceback = report.traceback;
+        if self.has_values {
+            attempt.log = report.log;
+        }
         if !self.reports_outcome || report.outcome.is_empty() {
             return;
         }

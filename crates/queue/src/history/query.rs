@@ -1,20 +1,25 @@
 //! A question to the histories of replicas, and the merge of their answers. Both travel between nodes, so new fields go
 //! last. Times are wall-clock times, because they compare between groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_primitives::ids::Index;
 use trine_protocol::limits::REASON_BYTES_MAX;
-use trine_protocol::placement::partition;
+use trine_protocol::placement::{partition, placement_key};
 use trine_protocol::queue::{JobFilter, JobRecord, StepState};
 use trine_task_formats::{cut, escaped};
+
+use super::Original;
 
 /// A set of queues, each with its partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     pub names: Vec<String>,
     pub prefixes: Vec<String>,
+    /// The queues with these placement keys.
+    #[serde(default)]
+    pub placement_keys: Vec<String>,
 }
 
 /// The place of a job in a search, which goes from the highest to the lowest.
@@ -37,6 +42,30 @@ pub struct Query {
     pub count_max: usize,
     /// Whether whole records are wanted, and not those of [`abridge`].
     pub is_whole: bool,
+    /// Asks for a [`Count`] of the scope in place of any job.
+    #[serde(default)]
+    pub counts: bool,
+    /// Asks for the [`Rerun`] of the one job that matches.
+    #[serde(default)]
+    pub wants_rerun: bool,
+}
+
+/// What a history has of some queues.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    /// The first ones that have records.
+    pub queues: BTreeSet<String>,
+    pub records: u64,
+    /// Whether it leaves some out.
+    pub is_partial: bool,
+}
+
+/// What running a job again takes beside its record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rerun {
+    pub original: Option<Box<Original>>,
+    pub has_values: bool,
+    pub is_given_up: bool,
 }
 
 /// A time in which a replica may have missed events.
@@ -58,6 +87,16 @@ pub struct Part {
     pub kept_since_ms: u64,
     /// The gaps since then, which other replicas may not have.
     pub gaps: Vec<Gap>,
+    /// Whether the replica has no file for any queue of the scope.
+    #[serde(default)]
+    pub is_empty: bool,
+    /// When the jobs were sent that meet all criteria but the text, and whose arguments are not kept whole.
+    #[serde(default)]
+    pub without_arguments_ms: Vec<u64>,
+    #[serde(default)]
+    pub count: Count,
+    #[serde(default)]
+    pub rerun: Option<Rerun>,
 }
 
 /// The answer of all groups.
@@ -67,21 +106,30 @@ pub struct Merged {
     /// The `before` of the next page.
     pub next: Option<Position>,
     pub complete_since_ms: u64,
+    /// The number of jobs on the way to `next` whose arguments could not be searched whole.
+    pub without_arguments: u64,
+    pub count: Count,
+    pub rerun: Option<Rerun>,
 }
 
 impl Scope {
     pub fn all() -> Self {
-        Self { names: Vec::new(), prefixes: vec![String::new()] }
+        Self::under("")
+    }
+
+    pub fn under(prefix: &str) -> Self {
+        Self { prefixes: vec![prefix.to_owned()], ..Self::default() }
     }
 
     pub fn one(queue: &str) -> Self {
-        Self { names: vec![queue.to_owned()], prefixes: Vec::new() }
+        Self { names: vec![queue.to_owned()], ..Self::default() }
     }
 
     pub fn has(&self, queue: &str) -> bool {
         let whole = partition(queue).map_or(queue, |(whole, _)| whole);
         self.prefixes.iter().any(|prefix| queue.starts_with(prefix))
             || self.names.iter().any(|name| name == queue || name == whole)
+            || self.placement_keys.iter().any(|key| key == placement_key(whole))
     }
 }
 
@@ -98,6 +146,11 @@ pub fn is_unfinished(state: &str) -> bool {
 impl Query {
     /// Whether a job meets the filter. The history does not tell the states of unfinished jobs apart.
     pub fn matches(&self, job: &JobRecord) -> bool {
+        self.matches_without_text(job) && (self.filter.text.is_empty() || has_text(job, &self.filter.text))
+    }
+
+    /// The same for all other criteria.
+    pub fn matches_without_text(&self, job: &JobRecord) -> bool {
         let filter = &self.filter;
         let meets = |criterion: &str, value: &str| criterion.is_empty() || criterion == value;
         (filter.ids.is_empty() || filter.ids.contains(&job.id))
@@ -108,7 +161,8 @@ impl Query {
             && filter.lineage.as_ref().is_none_or(|lineage| lineage.accepts(job.parent.as_ref()))
             && job.sent_ms >= filter.since_ms
             && (filter.until_ms == 0 || job.sent_ms < filter.until_ms)
-            && (filter.text.is_empty() || has_text(job, &filter.text))
+            && filter.accepts_end(job.ended_ms)
+            && meets(&filter.tenant, &job.tenant)
     }
 }
 
@@ -126,7 +180,10 @@ fn has_text(job: &JobRecord, needle: &str) -> bool {
 pub fn abridge(job: &mut JobRecord) {
     job.arguments = cut(&job.arguments, REASON_BYTES_MAX);
     job.result = String::new();
-    job.attempts = Vec::new();
+    job.attempts.drain(..job.attempts.len().saturating_sub(1));
+    for last in &mut job.attempts {
+        (last.traceback, last.log) = Default::default();
+    }
     job.steps = Vec::new();
     job.children = Vec::new();
     job.earlier = Vec::new();
@@ -151,7 +208,7 @@ pub fn merge(mut parts: Vec<Part>, count_max: usize) -> Merged {
         )
     };
     let mut by_position = BTreeMap::new();
-    for job in parts.into_iter().flat_map(|part| part.jobs).filter(|job| Some(job.sent_ms) > unsearched_ms) {
+    for job in parts.iter_mut().flat_map(|part| part.jobs.drain(..)).filter(|job| Some(job.sent_ms) > unsearched_ms) {
         let position = Position::of(&job);
         if by_position.get(&position).is_none_or(|known| knowledge(known) < knowledge(&job)) {
             by_position.insert(position, job);
@@ -162,7 +219,28 @@ pub fn merge(mut parts: Vec<Part>, count_max: usize) -> Merged {
         Some(last) if jobs.len() == count_max => Some(Position::of(last)),
         _ => unsearched_ms.map(|ms| Position { sent_ms: ms + 1, ..Position::default() }),
     };
-    Merged { jobs, next, complete_since_ms }
+    let mut merged = Merged { jobs, next, complete_since_ms, ..Merged::default() };
+    add_sums(&mut merged, parts);
+    merged
+}
+
+/// Adds up the groups. Of the replicas of each, the one with the highest number counts.
+fn add_sums(merged: &mut Merged, parts: Vec<Part>) {
+    let first_ms = merged.next.as_ref().map_or(0, |next| next.sent_ms);
+    let mut by_group = BTreeMap::<u32, (usize, u64)>::new();
+    for part in parts {
+        let (without_arguments, records) = by_group.entry(part.group).or_default();
+        let on_this_page = part.without_arguments_ms.iter().filter(|sent_ms| **sent_ms >= first_ms);
+        *without_arguments = on_this_page.count().max(*without_arguments);
+        *records = part.count.records.max(*records);
+        merged.count.queues.extend(part.count.queues);
+        merged.count.is_partial |= part.count.is_partial;
+        if merged.rerun.as_ref().is_none_or(|known| known.original.is_none()) {
+            merged.rerun = part.rerun.or(merged.rerun.take());
+        }
+    }
+    merged.without_arguments = by_group.values().map(|(jobs, _)| *jobs as u64).sum();
+    merged.count.records = by_group.values().map(|(_, records)| records).sum();
 }
 
 /// The last moment that every replica of a group lacks. That is always the end of what one of them lacks.

@@ -1,6 +1,7 @@
-//! Which jobs are recorded, and for how long. A queue's own setting beats the cluster's, and that the built-in one.
+//! Which jobs are recorded, and for how long. A queue's own setting beats those of its prefixes, the longest first.
+//! Then come the cluster's setting, and the built-in one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_primitives::ledger::Identity;
@@ -22,20 +23,39 @@ pub(crate) struct Chosen {
     pub(crate) identity: Identity,
 }
 
+impl Chosen {
+    /// Whether it only tells from when its queue is complete.
+    pub(crate) fn is_unset(&self) -> bool {
+        (self.keep_ms, self.messages, self.values) == (None, None, None)
+    }
+}
+
 /// The settings of a group.
 #[derive(Clone, Debug, Default)]
 pub struct Retentions {
     /// By queue. The cluster's setting has the empty name.
     pub(crate) chosen: BTreeMap<String, Chosen>,
+    /// Those of them whose names end with `*`, by the rest. Empty below feature level 7.
+    by_prefix: BTreeMap<String, Chosen>,
+    /// The lengths of those prefixes, the longest first.
+    prefix_lengths: Vec<usize>,
     /// Whether the cluster has had a history from its start. Any other one keeps values only if it is told to, because
     /// its users rely on arguments being gone with their jobs.
     pub(crate) is_new_cluster: bool,
 }
 
 impl Retentions {
-    fn chosen_for(&self, queue: &str) -> impl Iterator<Item = &Chosen> + Clone {
+    pub(crate) fn new(chosen: BTreeMap<String, Chosen>, has_prefixes: bool, is_new_cluster: bool) -> Self {
+        let prefixed = chosen.iter().filter_map(|(name, it)| Some((name.strip_suffix('*')?.to_owned(), it.clone())));
+        let by_prefix = BTreeMap::from_iter(prefixed.filter(|_| has_prefixes));
+        let lengths = BTreeSet::from_iter(by_prefix.keys().map(String::len));
+        Self { chosen, by_prefix, prefix_lengths: lengths.into_iter().rev().collect(), is_new_cluster }
+    }
+
+    fn chosen_for<'a>(&'a self, queue: &'a str) -> impl Iterator<Item = &'a Chosen> + Clone {
         let whole = partition(queue).map_or(queue, |(whole, _)| whole);
-        self.chosen.get(whole).into_iter().chain(self.chosen.get(""))
+        let of_prefixes = self.prefix_lengths.iter().filter_map(|length| self.by_prefix.get(whole.get(..*length)?));
+        self.chosen.get(whole).into_iter().chain(of_prefixes).chain(self.chosen.get(""))
     }
 
     /// What counts for a queue or a partition.

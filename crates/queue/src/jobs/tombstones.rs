@@ -74,6 +74,11 @@ impl Tombstones {
         (tombstone.queue == queue).then_some(tombstone.state)
     }
 
+    /// The queue that a job has left, if that is known.
+    pub(crate) fn queue_of(&self, id: Index) -> Option<&str> {
+        self.by_job.get(&id).map(|tombstone| tombstone.queue.as_str())
+    }
+
     pub(crate) fn was_cancelled(&self, queue: &str, id: Index) -> bool {
         self.end_of(queue, id) == Some(JobState::Cancelled)
     }

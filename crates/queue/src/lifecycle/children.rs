@@ -5,6 +5,7 @@ use trine_primitives::ids::Index;
 use trine_protocol::queue::{JobState, MessageState};
 
 use super::Engine;
+use crate::history::What;
 use crate::jobs::steps::calls::{CallKey, dead_call};
 use crate::jobs::tombstones::describe_end;
 use crate::request::transfer::CallState;
@@ -46,6 +47,7 @@ impl Engine {
 
     /// Cancels a job that is in its queue.
     pub(crate) fn cancel_child(&mut self, id: Index) {
+        self.record(id, |_| What::GivenUp);
         self.revoke_because(id, JobState::Cancelled, PARENT_HAS_LEFT);
         self.store.counts.cancelled += 1;
     }

@@ -16,6 +16,7 @@
 //! | `transit`, `work` | a job leaves for another queue; what the leader has to do for that |
 //! | `lookup` | finds the job or the delivery that a command names |
 //! | `recording` | notes the events for the history of jobs |
+//! | `erasing` | removes what is left of finished jobs |
 //! | `records` | writes all tables as records, and restores them |
 //!
 //! # Invariants
@@ -23,6 +24,7 @@
 
 mod children;
 mod deliveries;
+mod erasing;
 mod events;
 pub(crate) mod lookup;
 pub(crate) mod overflow;

@@ -9,7 +9,7 @@ use trine_task_formats::text_of;
 
 use super::Engine;
 use crate::history::{
-    Batch, Ending, Erasure, Event, Point, Retentions, Sent, Start, What, start_of_value, step_record,
+    Batch, Ending, Erasure, Event, Original, Point, Retentions, Sent, Start, What, start_of_value, step_record,
 };
 use crate::request::NewMessage;
 use crate::store::bitmap::Bitmap;
@@ -105,7 +105,15 @@ impl Engine {
             return;
         }
         let options = message.options.unwrap_or_default();
+        let original = retention.values.then(|| Original {
+            headers: message.headers.iter().filter(|header| Original::keeps(header)).cloned().collect(),
+            priority: options.priority,
+            max_deliveries: options.max_deliveries,
+            back_off: options.back_off,
+            ..Original::default()
+        });
         let sent = Sent {
+            original,
             key: options.key.to_owned(),
             tenant: options.tenant.to_owned(),
             has_values: retention.values,
@@ -136,6 +144,11 @@ impl Engine {
         let member = store.job_options.get(&id).and_then(|options| options.member);
         if let Some(member) = member.filter(|member| store.is_live(member.join)) {
             sent.parent = Some(JobPlace { queue: store.queue_of(member.join).name.to_string(), id: member.join });
+        }
+        // A join would run without its members.
+        sent.original.take_if(|_| jobs.joins.is_join(id));
+        if let Some(original) = &mut sent.original {
+            original.keep_ms = store.job_options.get(&id).map_or(0, |options| options.keep_ms);
         }
         sent.earlier = jobs.moves.previous_ids(id).unwrap_or_default();
         if !has_values {
@@ -176,6 +189,7 @@ impl Engine {
             report.task.clear();
             if !self.queue_keeps_values(queue) {
                 report.result.clear();
+                report.log.clear();
             }
             self.push_event(Arc::clone(queue), report.receipt.id, What::Reported(report));
         }

@@ -203,6 +203,7 @@ impl Engine {
         options.flags.given_up = true;
         options.flags.cannot_move |= is_alive;
         self.store.job_options.insert(id, options);
+        self.record(id, |_| What::GivenUp);
         if is_alive {
             self.reject(id, GIVEN_UP.to_owned(), self.store.time.now.elapsed_ms);
         }

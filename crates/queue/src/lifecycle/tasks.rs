@@ -31,8 +31,12 @@ impl Engine {
             TaskKind::OldDead => self.remove_old_dead(queue, &mut task.last_message),
         };
         if is_unfinished {
-            self.jobs.tasks.resume(&self.store, key, task);
-        } else if let Some(queue) = self.store.queues.get(queue) {
+            return self.jobs.tasks.resume(&self.store, key, task);
+        }
+        if *kind == TaskKind::Delete {
+            self.erase_deleted(queue);
+        }
+        if let Some(queue) = self.store.queues.get(queue) {
             self.jobs.tasks.plan_dead_scan(&self.store, queue);
         }
     }

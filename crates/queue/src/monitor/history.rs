@@ -11,6 +11,7 @@ use trine_protocol::queue::{
 };
 
 use super::tasks::{TaskActivity, count_attempt};
+use crate::history::Erasure;
 
 /// For how long the samples of traffic are kept.
 pub(super) const KEPT_MS: u64 = 3_600_000;
@@ -65,6 +66,14 @@ impl Histories {
 
     pub(crate) fn forget(&mut self, queue: &str) {
         self.by_name.remove(queue);
+    }
+
+    /// Takes erased jobs off the lists. They go on counting in the figures.
+    pub(crate) fn erase(&mut self, erasure: &Erasure) {
+        let following = self.by_name.range_mut(Arc::<str>::from(erasure.queue.as_str())..);
+        for (queue, history) in following.take_while(|(queue, _)| queue.starts_with(&erasure.queue)) {
+            history.finished.retain(|(job, _)| !erasure.has(queue, job.id));
+        }
     }
 
     /// The task of a message, if that is known.

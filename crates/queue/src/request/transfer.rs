@@ -305,6 +305,10 @@ pub(crate) enum Query {
     /// Gives the [`Standing`] of each job that has left a queue under one of these ids, and is to go to the name `to`. From
     /// feature level 7.
     Standings { queue: String, ids: Vec<Index>, to: String },
+    /// Gives the [`Whereabouts`](crate::transfers::Whereabouts) of each of these ids.
+    Whereabouts { ids: Vec<Index> },
+    /// Gives the retentions that somebody has set, as `Vec<RetentionLine>`.
+    Retentions,
     /// Whether a subscription or a `dead_to` of this group names a queue. Gives a `bool`.
     IsTarget { queue: String },
     /// At the callers: gives the next calls to a queue after this unique key, as `Vec<OpenCall>`.

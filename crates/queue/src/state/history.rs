@@ -1,5 +1,6 @@
 //! The methods of [`State`] for the [history](crate::history) of jobs.
 
+use trine_primitives::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::queue::{Retention, TasksShown};
 
@@ -19,9 +20,14 @@ impl State {
         self.engine.take_recorded(applied)
     }
 
-    /// Forgets what was not taken. The next recording has a start, which tells of the gap.
-    pub fn stop_recording(&mut self) {
-        self.engine.recorder = Default::default();
+    /// A number that grows with each erasure, and is at least the index of its entry. 0 before the first.
+    pub fn last_erasure(&self) -> Index {
+        self.engine.store.last_erasure()
+    }
+
+    /// Whether the next entries have erased events to remove.
+    pub fn has_erased_events(&self) -> bool {
+        self.engine.jobs.steps.has_erased_events()
     }
 
     /// What the history keeps of a queue's jobs. The caller fills in the index.

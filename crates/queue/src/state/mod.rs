@@ -41,7 +41,11 @@ impl State {
         if rules.keeps_history && !self.engine.store.rules.keeps_history {
             self.engine.record_beginning();
         }
+        let gains_prefixes = rules.erases_thoroughly && !self.engine.store.rules.erases_thoroughly;
         self.engine.store.rules = rules;
+        if gains_prefixes {
+            self.engine.record_retentions();
+        }
     }
 
     /// Notes that the next entry is the first after an upgrade in which all nodes were stopped. Call it before
@@ -55,7 +59,14 @@ impl State {
     /// Starts an entry. Without this call, a search cannot tell which messages have changed.
     pub fn begin_entry(&mut self, at: At) {
         self.engine.store.token = at.token();
+        self.engine.store.index = at.index;
         self.engine.monitor.changes.begin_entry(at, self.engine.store.first_id(at));
+    }
+
+    /// Notes by how much elapsed time has gained on log time since the entry before, which had this log time.
+    #[inline]
+    pub fn note_outage(&mut self, log_ms: u64, gained_ms: u64) {
+        self.engine.store.note_outage(log_ms, gained_ms);
     }
 
     /// Handles what is due at the times of an entry, and returns the number of deliveries that timed out.

@@ -23,10 +23,12 @@ use trine_primitives::record::{self, BadRecord, Change};
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::dedup_stream::StreamId;
 use trine_protocol::{Error, ErrorCode};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::packed::Packed;
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
+use crate::history::{Erasure, HASH_PREFIX};
 use crate::rules::Rules;
 use crate::time::{Clock, Deadline, Time, TimerSet};
 
@@ -124,6 +126,13 @@ pub(crate) struct Dedup {
     by_name: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Messages>>,
     /// When each id is forgotten.
     expiries: TimerSet,
+    /// The number of ids that an erasure has replaced with their hashes.
+    hashed: usize,
+}
+
+/// What stands for the id of an erased job.
+fn hashed(id: &str) -> String {
+    format!("{HASH_PREFIX}{:032x}", xxh3_128(id.as_bytes()))
 }
 
 impl Dedup {
@@ -132,7 +141,9 @@ impl Dedup {
         if id.is_empty() {
             return None;
         }
-        if let Some(known) = self.by_name.get(queue)?.get(id) {
+        let of_queue = self.by_name.get(queue)?;
+        let by_hash = || if self.hashed > 0 { of_queue.get(hashed(id).as_str()) } else { None };
+        if let Some(known) = of_queue.get(id).or_else(by_hash) {
             return Some(known.first);
         }
         let id = StreamId::parse(id)?;
@@ -242,6 +253,7 @@ impl Dedup {
     fn index(&mut self, ledger: &mut Ledger, message: Index, remembered: &mut Remembered) -> bool {
         ledger.add(Table::DedupIds, &remembered.identity, 1);
         self.expiries.insert(remembered.until, message);
+        self.hashed += usize::from(remembered.id.starts_with(HASH_PREFIX));
         let of_queue = self.by_name.entry(Arc::clone(&remembered.queue));
         remembered.queue = Arc::clone(of_queue.key());
         let messages = Messages { first: message, following: remembered.following };
@@ -282,10 +294,35 @@ impl Dedup {
         messages.len() == count_max
     }
 
+    /// Replaces the ids that senders have chosen for erased jobs with their hashes. It looks at up to `rows_max` messages
+    /// from `first` on, and returns the last of them if more may follow.
+    pub(crate) fn hash_ids(
+        &mut self,
+        ledger: &mut Ledger,
+        rules: &Rules,
+        erasure: &Erasure,
+        first: Index,
+        rows_max: usize,
+    ) -> Option<Index> {
+        // Those from below feature level 7 are the older ones.
+        let rows = self.unpacked.range(first..=erasure.last).chain(self.packed.rows().range(first..=erasure.last));
+        let rows = Vec::from_iter(rows.take(rows_max).map(|(message, known)| (*message, known.clone())));
+        let through = rows.last().filter(|_| rows.len() == rows_max).map(|(message, _)| *message);
+        for (message, known) in rows {
+            let is_generated = known.id.starts_with("trine:") || StreamId::parse(&known.id).is_some();
+            if !is_generated && erasure.covers(&known.queue) {
+                self.remove(ledger, message);
+                self.remember(ledger, rules, message, Remembered { id: hashed(&known.id).into(), ..known });
+            }
+        }
+        through
+    }
+
     fn remove(&mut self, ledger: &mut Ledger, message: Index) {
         let remembered = self.unpacked.remove(&message).or_else(|| self.packed.remove(message));
         let Remembered { queue, id, until, identity, .. } = remembered.expect("the id is remembered");
         self.expiries.remove(until, message);
+        self.hashed -= usize::from(id.starts_with(HASH_PREFIX));
         ledger.remove(Table::DedupIds, &identity, 1);
         let of_queue = self.by_name.get_mut(&queue).expect("the id is indexed");
         of_queue.remove(&id);

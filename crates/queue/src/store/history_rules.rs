@@ -1,6 +1,7 @@
 //! The replicated part of the history of jobs: what is kept, and what was erased.
 
 use trine_primitives::ids::Index;
+use trine_protocol::queue::RetentionLine;
 
 use super::Store;
 use super::side_table::Row;
@@ -22,16 +23,32 @@ impl Row for Erasure {
 
 impl Store {
     pub(crate) fn retentions(&self, is_new_cluster: bool) -> Retentions {
-        let mut retentions = Retentions { is_new_cluster, ..Retentions::default() };
-        retentions.chosen.extend(self.retentions.iter().map(|(queue, chosen)| (queue.clone(), chosen.clone())));
-        retentions
+        let chosen = self.retentions.iter().map(|(queue, chosen)| (queue.clone(), chosen.clone()));
+        Retentions::new(chosen.collect(), self.rules.erases_thoroughly, is_new_cluster)
+    }
+
+    /// The settings that somebody has chosen.
+    pub(crate) fn retention_lines(&self) -> Vec<RetentionLine> {
+        let line = |(queue, chosen): (&String, &Chosen)| {
+            let mut line = RetentionLine::default();
+            line.queue.clone_from(queue);
+            (line.keep_ms, line.messages, line.values) = (chosen.keep_ms, chosen.messages, chosen.values);
+            line
+        };
+        self.retentions.iter().filter(|(_, chosen)| !chosen.is_unset()).map(line).collect()
     }
 
     pub(crate) fn remember_erasure(&mut self, erasure: Erasure) {
         if let Some(oldest) = self.next_erasure_to_forget() {
             self.erasures.remove(&oldest);
         }
-        self.erasures.insert(erasure.index, erasure);
+        // One entry can end the deletion of several queues.
+        self.erasures.insert(erasure.index.max(self.last_erasure() + 1), erasure);
+    }
+
+    /// A number that grows with each erasure, and is at least the index of its entry. 0 before the first.
+    pub(crate) fn last_erasure(&self) -> Index {
+        self.erasures.range(..).next_back().map_or(0, |(index, _)| *index)
     }
 
     /// The entry of the oldest erasure, if the table is full.

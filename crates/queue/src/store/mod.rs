@@ -18,6 +18,7 @@
 //! | `transit`, `excess` | the jobs on their way to other queues, and the quotas that they exceed there |
 //! | `counts`, `attempts`, `idle`, `losses` | figures for people who watch the queues |
 //! | `history_rules` | what the history of jobs keeps, and what was erased |
+//! | `outages` | the times for which the group had no leader |
 //! | `tracked`, `side_table` | maps that know which of their records have changed |
 //! | `stored`, `records` | the format of the records; writing and restoring them |
 
@@ -40,6 +41,7 @@ pub(crate) mod keys;
 pub(crate) mod lanes;
 pub(crate) mod losses;
 mod messages;
+mod outages;
 mod packed;
 pub(crate) mod partitions;
 pub(crate) mod payers;
@@ -111,6 +113,8 @@ pub(crate) struct Store {
     pub(crate) time: Time,
     /// The token of the current entry.
     pub(crate) token: u64,
+    /// Its index.
+    pub(crate) index: Index,
 
     // The messages.
     pub(crate) messages: Table<Message>,
@@ -145,6 +149,8 @@ pub(crate) struct Store {
     pub(crate) retentions: SideTable<String, crate::history::retention::Chosen>,
     /// By their entries.
     pub(crate) erasures: SideTable<Index, crate::history::Erasure>,
+    /// By the log time of the last entry before each.
+    outages: SideTable<u64, outages::Outage>,
 
     // Derived indexes, kept up to date so that nothing has to be searched.
     pub(crate) timers: Timers,

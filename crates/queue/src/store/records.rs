@@ -100,7 +100,7 @@ impl Store {
         records
     }
 
-    pub(crate) fn side_tables(&self) -> [&dyn Records; 14] {
+    pub(crate) fn side_tables(&self) -> [&dyn Records; 15] {
         [
             &self.job_options,
             &self.large_headers,
@@ -116,10 +116,11 @@ impl Store {
             &self.consumers,
             &self.retentions,
             &self.erasures,
+            &self.outages,
         ]
     }
 
-    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 14] {
+    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 15] {
         [
             &mut self.job_options,
             &mut self.large_headers,
@@ -135,6 +136,7 @@ impl Store {
             &mut self.consumers,
             &mut self.retentions,
             &mut self.erasures,
+            &mut self.outages,
         ]
     }
 

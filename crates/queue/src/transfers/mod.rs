@@ -207,6 +207,34 @@ pub fn ask_is_target(group: u32, queue: &str) -> ReadTransfer {
     ReadTransfer::new(group, trine_primitives::record::encode(&Query::IsTarget { queue: queue.to_owned() }))
 }
 
+/// What a group knows of a job by its id alone.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Whereabouts {
+    /// It is in some queue.
+    Queued,
+    /// It has left this queue.
+    Left(String),
+    Unknown,
+}
+
+/// Asks a group for the [`Whereabouts`] of each of these jobs.
+pub fn ask_whereabouts(group: u32, ids: Vec<u64>) -> ReadTransfer {
+    ReadTransfer::new(group, trine_primitives::record::encode(&Query::Whereabouts { ids }))
+}
+
+/// Asks for the [`RetentionLine`](trine_protocol::queue::RetentionLine)s, which all groups have alike.
+pub fn ask_retentions() -> ReadTransfer {
+    ReadTransfer::new(0, trine_primitives::record::encode(&Query::Retentions))
+}
+
+/// Reads the answer to [`ask_whereabouts`] or [`ask_retentions`].
+///
+/// # Errors
+/// If it has another form.
+pub fn list_in<T: serde::de::DeserializeOwned>(answer: &TransferRead) -> Result<Vec<T>, trine_protocol::Error> {
+    link::decode(&answer.result)
+}
+
 /// Reads the answer to [`ask_is_target`].
 pub fn is_target(answer: &TransferRead) -> bool {
     link::decode(&answer.result) == Ok(true)

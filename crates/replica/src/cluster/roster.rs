@@ -169,7 +169,7 @@ pub struct Raised {
     pub level: u32,
     /// The first version that reads it, for nodes that do not know the level.
     pub version: String,
-    /// The level at which the cluster was created, if that was 6 or higher. A restored cluster has none.
+    /// The level at which the cluster was created, if that was 6 or higher. A restore carries it over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founded_at: Option<u32>,
 }

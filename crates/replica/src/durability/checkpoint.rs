@@ -113,9 +113,10 @@ impl Durability {
         // Without a new entry, the last write may be that of a snapshot, which the state store needs first.
         let has_work = entries > 0 || (has_waste && self.writes.are_durable());
         let is_due_by_space = has_work && (has_waited || bytes >= timing.checkpoint_bytes);
-        let is_due_by_repair = has_repairs && (entries > 0 || self.writes.are_durable());
+        let is_asked_for = has_repairs || self.wipes.needs_checkpoint(group);
+        let is_due_on_demand = is_asked_for && (entries > 0 || self.writes.are_durable());
 
-        self.is_whole_wanted() || is_due_by_count || is_due_by_space || is_due_by_repair
+        self.is_whole_wanted() || is_due_by_count || is_due_by_space || is_due_on_demand
     }
 
     /// Hands the changed records to the state store, with the bodies that it has to gain or to drop.
@@ -128,7 +129,7 @@ impl Durability {
         let applied = group.machine.applied().clone();
         let by_entries = compact_to(&group.raft, applied.index, timing.retain_bytes, timing.checkpoint_entries);
         let by_ids = group.message_ids.entry_of(group.machine.last_id().saturating_sub(ids_max));
-        let compact_to = by_entries.max(by_ids);
+        let compact_to = by_entries.max(by_ids).max(self.wipes.checkpoint_started(group));
 
         // Copy the bodies that the log is about to drop, and delete those of removed messages.
         let bodies_to = if whole { applied.index } else { compact_to };
@@ -168,13 +169,23 @@ impl Durability {
         group.machine.memory.checkpointed();
         group.machine.queue.checkpointed();
         self.checkpoints.durable_through = self.checkpoints.bodies_through;
-        if compact_to > group.raft.base().index {
-            let meta = group.raft.compact(compact_to);
-            group.message_ids.compact(group.raft.base().index);
+        self.wipes.checkpointed(group);
+        self.compact(group, step, compact_to);
+        true
+    }
+
+    /// Lets the log drop the entries up to this one, as far as no follower needs them.
+    pub(super) fn compact(&mut self, group: &mut Group, step: &mut Step, index: Index) {
+        let base = group.raft.base().index;
+        if index <= base {
+            return;
+        }
+        let meta = group.raft.compact(index);
+        if meta.index > base {
+            group.message_ids.compact(meta.index);
             let write = Write { compact: Some(meta), ..empty_write(group) };
             self.write(step, write, None);
         }
-        true
     }
 
     /// Notes what an applied entry adds to the next checkpoint: its bytes, and the messages that it has removed.

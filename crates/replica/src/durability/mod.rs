@@ -5,6 +5,7 @@
 //! | `writes` | numbers the writes to the log, and follows them until they are durable |
 //! | `checkpoint` | writes the changed records to the state store, and compacts the log behind them |
 //! | `pieces`, `restoring` | send a snapshot to a follower, and load it there |
+//! | `wipe` | takes erased data out of the state store and the log |
 //!
 //! # Invariants
 //! - No entry is compacted before a durable checkpoint has its changes, and the bodies of its messages.
@@ -13,6 +14,7 @@
 mod checkpoint;
 mod pieces;
 mod restoring;
+mod wipe;
 mod writes;
 
 use crate::group::Group;
@@ -20,6 +22,8 @@ use checkpoint::Checkpoints;
 use restoring::Restoring;
 use trine_primitives::ids::Index;
 use trine_raft::PieceWanted;
+pub use wipe::WipeStatus;
+use wipe::Wipes;
 use writes::Writes;
 
 #[derive(Debug)]
@@ -34,6 +38,7 @@ pub(crate) struct Durability {
     first_piece: Option<PieceWanted>,
     /// The last applied entry when a snapshot did not fit on the disk.
     no_space_at: Option<Index>,
+    wipes: Wipes,
 }
 
 impl Durability {
@@ -45,6 +50,7 @@ impl Durability {
             restoring: None,
             first_piece: None,
             no_space_at: None,
+            wipes: Wipes::default(),
         }
     }
 

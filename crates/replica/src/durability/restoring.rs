@@ -171,6 +171,7 @@ impl Durability {
             Err(error) => return cannot_restore(group, &error),
         }
         self.checkpoints = Checkpoints::new(snapshot.meta.index, snapshot.meta.index);
+        self.wipes.state_replaced(snapshot.meta.index);
         group.is_restoring = true;
         self.continue_restore(group, step);
     }

@@ -59,6 +59,8 @@ pub(crate) struct Group {
     pub(crate) last_move: Index,
     /// Whether somebody takes the events for the history of jobs.
     pub(crate) records_history: bool,
+    /// The entry up to which the node has all of that history that it can get. None while it copies some.
+    pub(crate) history_through: Option<Index>,
     /// The machine is outdated, and a snapshot is about to replace it.
     pub(crate) is_restoring: bool,
     /// Numbers the fetches, and the reads that wait until a majority has confirmed the leader.
@@ -126,6 +128,7 @@ impl Group {
             draining_since_us: None,
             fatal: None,
             records_history: false,
+            history_through: Some(0),
         })
     }
 

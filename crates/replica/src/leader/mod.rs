@@ -106,6 +106,8 @@ pub(crate) struct Leadership {
     streams: Incoming,
     /// When the last message of each other node arrived.
     heard_us: BTreeMap<NodeId, u64>,
+    /// Whether each new replica has the history of jobs, and when it has said so.
+    histories: BTreeMap<NodeId, (bool, u64)>,
     /// The last `Tick` that this leader proposed, until its entry is applied.
     tick_index: Option<Index>,
 }
@@ -130,6 +132,7 @@ impl Leadership {
             supervisor: Supervisor::default(),
             streams: Incoming::default(),
             heard_us: BTreeMap::new(),
+            histories: BTreeMap::new(),
             tick_index: None,
         }
     }

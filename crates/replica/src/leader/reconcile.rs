@@ -15,12 +15,13 @@
 //! - The voters are only exchanged while a majority of the new ones answers, so that a change does not cost the group
 //!   its quorum.
 //! - A learner becomes a voter only when it has caught up.
+//! - While all voters answer, none is removed before the future ones have the history of jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_cache as cache;
 use trine_primitives::bugs::{self, Bug};
-use trine_primitives::ids::{NodeId, ReplicaId};
+use trine_primitives::ids::{NodeId, Now, ReplicaId};
 use trine_primitives::record;
 use trine_protocol::small_code::CollectByInsert;
 use trine_raft::FollowerStatus;
@@ -32,6 +33,8 @@ use crate::step::Step;
 
 /// What a change waits for after the leader has proposed it.
 const WAITS_FOR_COMMIT: &str = "both majorities to commit the change";
+/// For so many of its intervals, what a replica has said of its history counts.
+const HISTORY_NEWS_INTERVALS: u64 = 6;
 
 impl Leadership {
     /// Takes the next step towards the list of nodes, if one is due. Returns what the change waits for,
@@ -63,10 +66,14 @@ impl Leadership {
         if raft.change_in_progress() && !bugs::has(Bug::ChangeDuringAChange) {
             return WAITS_FOR_COMMIT.into();
         }
-        if let Err(why) = take_reconcile_step(group, step) {
+        let copying = self.copying_history(group, step.now);
+        if let Err(why) = take_reconcile_step(group, step, &copying) {
             waits_for = why;
         } else if group.raft.change_in_progress() {
             waits_for = WAITS_FOR_COMMIT.into();
+        } else if let Some(voter) = copying.intersection(&group.raft.membership().voters).next() {
+            // It has replaced a voter that was gone, and the operator may be about to replace the next one.
+            waits_for = waits_for_history(voter);
         }
         if let Some(ReplicaId { node, .. }) = group.lost_entries().first() {
             waits_for = format!(
@@ -75,6 +82,27 @@ impl Leadership {
         }
         self.remove_from_bus(group, step);
         waits_for
+    }
+
+    pub(crate) fn hear_of_history(&mut self, from: NodeId, has_history: bool, now: Now) {
+        self.histories.insert(from, (has_history, now.mono_us));
+    }
+
+    /// The members that do not have the history of jobs yet.
+    fn copying_history(&mut self, group: &Group, now: Now) -> BTreeSet<ReplicaId> {
+        if !group.copies_history() {
+            return BTreeSet::new();
+        }
+        let lasts_us = HISTORY_NEWS_INTERVALS * group.setup.timing.resend_us;
+        self.histories.retain(|_, (_, heard_us)| now.mono_us < *heard_us + lasts_us);
+        let has_history = |id: &ReplicaId| match *id == group.raft.replica() {
+            true => Some(group.history_through.is_some()),
+            false => self.histories.get(&id.node).map(|(has_history, _)| *has_history),
+        };
+        let members = group.raft.membership();
+        let learners = members.learners.iter().filter(|id| has_history(id) != Some(true));
+        let voters = members.voters.iter().filter(|id| has_history(id) == Some(false));
+        learners.chain(voters).copied().collect_by_insert()
     }
 
     /// Removes a node that is not listed in its present incarnation from the bus, once its lease has expired. A new
@@ -109,11 +137,15 @@ fn members_match_roster(group: &Group) -> bool {
     current.voters == voters && current.learners == learners && !group.raft.change_in_progress()
 }
 
-/// Takes the next of steps 1 to 3 in the module's description.
+fn waits_for_history(replica: &ReplicaId) -> String {
+    format!("{} to copy the history of jobs", replica.node)
+}
+
+/// Takes the next of steps 1 to 3 in the module's description. The members in `copying` lack the history of jobs.
 ///
 /// # Errors
 /// The reason why the change waits.
-fn take_reconcile_step(group: &mut Group, step: &mut Step) -> Result<(), String> {
+fn take_reconcile_step(group: &mut Group, step: &mut Step, copying: &BTreeSet<ReplicaId>) -> Result<(), String> {
     let group_id = group.setup.group;
     let own = group.raft.replica();
     let wanted: BTreeSet<ReplicaId> = group.roster.placement(group_id, false).into_iter().collect_by_insert();
@@ -144,6 +176,14 @@ fn take_reconcile_step(group: &mut Group, step: &mut Step) -> Result<(), String>
     let answering = wanted.iter().filter(|id| **id == own || is_active(id)).count();
     if answering <= wanted.len() / 2 {
         return Err(format!("a majority of the new voters to answer: {answering} of {} do", wanted.len()));
+    }
+    // A group that lacks a voter needs the new one at once, which then copies from those that stay.
+    let is_whole = current.voters.iter().all(|id| *id == own || is_active(id));
+    if is_whole
+        && !current.voters.is_subset(&wanted)
+        && let Some(new) = wanted.intersection(copying).next()
+    {
+        return Err(waits_for_history(new));
     }
     // If the change removes this leader and a remaining voter is ready, the leader hands over first.
     if !wanted.contains(&own) {

@@ -169,6 +169,7 @@ impl Machine {
     /// Applies the next entry, with its command as [`Command::read`] found it.
     pub fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
         assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
+        let SnapshotMeta { log_ms: last_log_ms, elapsed_ms: last_elapsed_ms, .. } = self.applied;
         let at = self.advance_to(entry);
         let entry_level = command.map_or(level::FIRST, Command::level);
         self.memory.begin_entry(at.index, entry_level >= level::PACKED_CELLS);
@@ -180,6 +181,10 @@ impl Machine {
             if bugs::has(Bug::OldEntriesUnderNewRules) { self.level().max(level::LOWEST_SERVED) } else { self.level() };
         self.memory.set_keeps_grants(level >= level::KEPT_LIFETIMES);
         self.set_rules(level, entry_level);
+        if last_elapsed_ms > 0 {
+            let passed_ms = entry.elapsed_ms.saturating_sub(last_elapsed_ms);
+            self.queue.note_outage(last_log_ms, passed_ms.saturating_sub(entry.log_ms.saturating_sub(last_log_ms)));
+        }
         self.expire(at, level);
         let Some(command) = command else { return Outcome::Nothing };
         let awaits_gap = matches!(command, Command::OnceBeforeGap(..));
@@ -440,6 +445,12 @@ impl Machine {
                 Outcome::Once { result, repeated: false }
             }
         };
+        if let Operation::Queue(queue::Command::EraseHistory(_) | queue::Command::DeleteQueue(_)) = &once.operation
+            && self.level() >= level::QUEUE_RULES_V7
+            && self.queue.last_erasure() >= at.index
+        {
+            self.sessions.forget_attributes(&|id| !self.queue.is_live(id));
+        }
         self.follow_locks();
         outcome
     }

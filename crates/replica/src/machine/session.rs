@@ -409,6 +409,29 @@ impl Sessions {
         }
     }
 
+    /// Drops the keys and tenants of some messages from the deliveries that clients have not confirmed yet. A client that
+    /// has ended never does, and an erased job must not stay here until its session expires.
+    pub(super) fn forget_attributes(&mut self, is_gone: &dyn Fn(Index) -> bool) {
+        for (id, session) in &mut self.table {
+            for result in session.results.values_mut() {
+                let before = bytes_of(result);
+                let messages = match result {
+                    Ok(Answer::Queue(queue::Answer::Delivered(messages))) => messages,
+                    Ok(Answer::Queue(queue::Answer::AckedAndDelivered(_, messages))) => messages,
+                    Ok(Answer::Queue(queue::Answer::Received(received))) => &mut received.messages,
+                    _ => continue,
+                };
+                messages.iter_mut().filter(|message| is_gone(message.id)).for_each(|message| message.attributes = None);
+                let freed = before - bytes_of(result);
+                if freed > 0 {
+                    session.bytes -= freed;
+                    self.ledger.remove(Table::AnswerBytes, &session.identity, freed);
+                    self.changed.insert(*id);
+                }
+            }
+        }
+    }
+
     /// The commands that still waited for their result when the client abandoned them, since the last call.
     pub fn take_abandoned(&mut self) -> Vec<(u64, u64)> {
         std::mem::take(&mut self.abandoned)

@@ -8,6 +8,7 @@
 //! | `moves` | follows a node to other addresses |
 //! | `upgrade` | raises the feature level |
 //! | `reports` | tells the planner about this node and its groups |
+//! | `history` | tells the leader whether a new replica has the history of jobs |
 //! | `discard` | frees the space of a group that has moved away |
 //!
 //! # Invariants
@@ -16,6 +17,7 @@
 mod barrier;
 mod bootstrap;
 mod discard;
+mod history;
 mod moves;
 mod reports;
 mod upgrade;
@@ -48,6 +50,7 @@ pub(crate) struct Membership {
     gathering: Gathering,
     /// Since when the group has had all its copies on other nodes.
     moved_away_us: Option<u64>,
+    told_of_history: history::Told,
 
     // Only group 0 uses these.
     /// For each node, the version of the list that it knows, and when to send it the newest one again.
@@ -74,6 +77,7 @@ impl Membership {
         self.spread_roster(group, step);
         self.tick_moves(group, step);
         self.tick_upgrade(group, step);
+        self.report_history(group, step);
         if group.plans_placement() {
             self.send_report(group, step);
         }

@@ -78,6 +78,7 @@ impl Replica {
                     ephemeral.begin(by_ms);
                 }
             }
+            Input::Wipe => self.durability.begin_wipe(&self.group),
             Input::Drain => self.drain(step),
         }
         self.pass_on(step);
@@ -102,6 +103,11 @@ impl Replica {
             GroupMessage::BodyWanted(id) => self.bodies.send_copy(&mut self.group, step, from, id),
             GroupMessage::BodyCopy(copy) => self.bodies.receive_copy(&mut self.group, step, from, copy),
             GroupMessage::CatchingUp => self.admission.hear_of_catching_up(step.now.mono_us),
+            GroupMessage::HasHistory(has) => {
+                if let Some(leadership) = self.role.leadership_mut() {
+                    leadership.hear_of_history(from, has, step.now);
+                }
+            }
             GroupMessage::OutOfOrder(stream) => self.requests.out_of_order(&self.group, step, stream),
             GroupMessage::Roster(roster) => {
                 self.membership.receive_roster(&mut self.group, step, *roster);

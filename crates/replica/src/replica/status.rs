@@ -14,7 +14,7 @@ use crate::redis::RedisReport;
 use crate::repair::RepairStatus;
 use crate::repair::rebuild::ReplicaReport;
 use crate::replica::Replica;
-use crate::{Machine, Roster};
+use crate::{Machine, Roster, WipeStatus};
 
 impl Replica {
     /// Raft, if this node has a replica of the group.
@@ -56,10 +56,17 @@ impl Replica {
         Some(batch)
     }
 
-    /// Records nothing until the next [`Replica::take_history`], which leaves a gap.
-    pub fn pause_history(&mut self) {
-        self.group.records_history = false;
-        self.group.machine.queue.stop_recording();
+    /// Notes whether the node is copying the history of jobs from other replicas. None if it has yet to find out whether
+    /// it has to, after a batch with a start.
+    pub fn note_history_copy(&mut self, is_copying: Option<bool>) {
+        if let Some(is_copying) = is_copying {
+            self.group.history_through = (!is_copying).then_some(self.group.machine.applied().index);
+        }
+    }
+
+    /// How far the erasures of this group are taken out of the state store and the log.
+    pub fn wipe_status(&self) -> WipeStatus {
+        self.durability.wipe_status(&self.group)
     }
 
     /// The newest list of nodes that this node knows.

@@ -8,6 +8,7 @@ impl Replica {
         let waits_for_bootstrap = self.membership.gathers(&self.group, step.now, self.ephemeral.is_some());
         self.group.tick(step.now, !waits_for_bootstrap);
         self.durability.continue_restore(&mut self.group, step);
+        self.durability.continue_wipe(&mut self.group, step);
         self.follow_leader(step);
         self.tick_cache(step);
         self.tick_health(step);

@@ -56,6 +56,8 @@ pub struct Successor {
     pub cluster_id: u64,
     /// Its past.
     pub history: Ancestry,
+    /// The level at which the old cluster was created, which decides what its history of jobs keeps by default.
+    pub founded_at: Option<u32>,
     generation: u16,
     first_index: Index,
 }
@@ -109,7 +111,8 @@ impl Successor {
         let choices = record::encode(&(id, generation, first_index));
         let hash = Sha256::new().chain_update(b"trine restore\0").chain_update(backup.digest).chain_update(choices);
         let cluster_id = hash.finalize().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)).max(1);
-        Ok(Self { cluster_id, history, generation, first_index })
+        let founded_at = old.raised.as_ref().and_then(|raised| raised.founded_at);
+        Ok(Self { cluster_id, history, founded_at, generation, first_index })
     }
 
     /// Where the log of a group begins. Its founders are the voters.

@@ -147,10 +147,12 @@ struct FileUsage {
     /// The length of the file; 0 if it is referred to but missing.
     bytes: u64,
     living: Living,
-    /// The end of the last live record found at startup.
+    /// The end of the last record that was appended, or that was live at startup.
     end: u64,
     /// All its live bodies are damaged, so there is nothing to carry.
     has_only_damage: bool,
+    /// It has to go, however little of it is dead.
+    is_wiped: bool,
 }
 
 /// The file that is being written.
@@ -253,6 +255,7 @@ impl<M: Medium> BodyFiles<M> {
         Record { group, id, body }.put(&mut active.buffer, active.number, offset);
         active.synced = false;
         let number = active.number;
+        self.usage.entry(number).or_default().end = offset + record;
         Ok(BodyLocation { file: number, offset, bytes: u32::try_from(body.len()).expect("a body is far below 4 GiB") })
     }
 
@@ -335,9 +338,30 @@ impl<M: Medium> BodyFiles<M> {
         self.medium.remove(&name_of(number))
     }
 
-    /// The file to carry, if the dead bytes exceed the live ones by more than [`FILES_SPARE`] files: the one with the
-    /// fewest live bytes.
+    /// Marks the files that have a dead body, and appends to none of them any more.
+    pub(super) fn begin_wipe(&mut self) -> Result<(), StorageError> {
+        self.sync()?;
+        for (number, usage) in &mut self.usage {
+            let live_bytes = usage.living.bytes + usage.living.bodies * HEADER_BYTES as u64;
+            // Of a file from before the start, only the live records are known.
+            let after_end = read_unless_bad(&*self.medium, *number, usage.end, HEADER_BYTES)?;
+            usage.is_wiped = live_bytes < usage.end || after_end.iter().any(|byte| *byte != 0);
+        }
+        self.active.take_if(|active| self.usage.get(&active.number).is_some_and(|usage| usage.is_wiped));
+        Ok(())
+    }
+
+    pub(super) fn is_wiping(&self) -> bool {
+        self.usage.values().any(|usage| usage.is_wiped)
+    }
+
+    /// The file to carry: one that a wipe has marked, or else the one with the fewest live bytes, if the dead bytes
+    /// exceed the live ones by more than [`FILES_SPARE`] files.
     pub(super) fn emptiest(&self) -> Option<u64> {
+        let is_due = |usage: &FileUsage| usage.is_wiped && usage.living.bodies > 0 && !usage.has_only_damage;
+        if let Some((number, _)) = self.usage.iter().find(|(_, usage)| is_due(usage)) {
+            return Some(*number);
+        }
         let BodyBytes { disk, live } = self.body_bytes();
         let dead_max = if self.is_shrinking { live / 8 } else { live };
         if disk <= live + dead_max + FILES_SPARE * self.file_bytes {

@@ -46,7 +46,7 @@
 //!
 //! # Caveats
 //! - A body that waits for longer than a few megabytes of log is written twice, to the log and to a file here.
-//! - One message that is never acknowledged keeps its file, up to the limit above.
+//! - One message that is never acknowledged keeps its file, up to the limit above or until a wipe.
 //! - A removed body keeps its space until the next checkpoint, for up to
 //!   [`Timing::checkpoint_bytes`](trine_replica::Timing) of changes.
 
@@ -357,6 +357,18 @@ impl<S: StateLoad, M: Medium> StateStore for Bodies<S, M> {
             Err(error) if error.is_retryable() => Ok(false),
             done => done,
         }
+    }
+
+    fn begin_wipe(&mut self) -> Result<(), StorageError> {
+        self.attempt(|bodies| {
+            bodies.files.begin_wipe()?;
+            bodies.make_durable()?;
+            bodies.records.begin_wipe()
+        })
+    }
+
+    fn is_wiping(&self) -> bool {
+        self.files.is_wiping() || self.records.is_wiping()
     }
 
     fn bytes_on_disk(&self) -> u64 {

@@ -1,25 +1,36 @@
 //! Deletes segments when the history is too large. The identity with the most bytes loses the oldest segment of its
-//! largest queue. So a flood pushes out only its own history, until that is no larger than the others.
+//! largest queue, and all its small queues count as one. So a flood pushes out only its own history until that is no
+//! larger than the others, whether it goes to one queue or to many.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use trine_primitives::ids::Index;
 
-use super::HistoryFiles;
-use super::group::Segment;
+use super::segment::{SMALL_BYTES_MAX, Segment};
+use super::{Cause, HistoryFiles};
 
-/// The least that a segment counts as. So the limit on bytes also bounds the number of files, and their memory.
-const SEGMENT_BYTES_MIN: u64 = 16 * 1024;
+/// The least that a segment counts as, which is a block of the disk. So the limit on bytes also bounds the number of
+/// files, and their memory.
+const SEGMENT_BYTES_MIN: u64 = 4 * 1024;
 
-/// The segments that one identity has in one queue. It compares by its bytes.
+/// The segments that one identity has in one queue, or in all its small queues. It compares by its bytes.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Holding {
     bytes: u64,
+    /// The oldest is on top.
+    segments: Vec<Held>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Held {
+    /// The wall-clock time of its first job.
+    first_ms: u64,
+    first_id: Index,
     group: usize,
     queue: Arc<str>,
-    /// First ids and bytes, newest first.
-    segments: Vec<(Index, u64)>,
+    bytes: u64,
 }
 
 fn charge(segment: &Segment) -> u64 {
@@ -39,37 +50,45 @@ impl HistoryFiles {
         while total > bytes_max / 50 * 49 {
             let Some((owned, holdings)) = owners.iter_mut().max_by_key(|(owned, _)| *owned) else { return };
             let Some(mut largest) = holdings.peek_mut() else { return };
-            let Some((first_id, bytes)) = largest.segments.pop() else { return };
+            let Some(Held { first_id, group, queue, bytes, .. }) = largest.segments.pop() else { return };
             largest.bytes -= bytes;
             *owned -= bytes;
             total -= bytes;
-            let group = &mut self.groups[largest.group];
-            let last_ms = group.remove(&largest.queue, first_id).map_or(0, |segment| group.last_ms(&segment));
-            if is_common {
-                group.coverage.add_eviction(&largest.queue, last_ms + 1);
+            let group = &mut self.groups[group];
+            let last_ms = group.remove(&queue, first_id).map_or(0, |segment| group.last_ms(&segment));
+            let (cause, why) = if is_common {
+                group.coverage.add_eviction(&queue, last_ms + 1);
+                (Cause::Limit, "the history has reached --history-mb")
             } else {
                 group.coverage.add_gap(0, last_ms + 1);
-            }
+                (Cause::Disk, "the disk is nearly full")
+            };
+            group.lose(cause, bytes, format!("the oldest jobs of queue '{queue}', because {why}"));
         }
     }
 
     /// The bytes and the holdings of each identity.
     fn holdings(&self) -> Vec<(u64, BinaryHeap<Holding>)> {
-        let mut owners = BTreeMap::<&str, (u64, BinaryHeap<Holding>)>::new();
-        for (number, group) in self.groups.iter().enumerate() {
-            for (queue, segments) in &group.queues {
-                let mut of_queue = BTreeMap::<&str, Holding>::new();
-                for segment in segments.values().rev() {
-                    let holding = of_queue.entry(&segment.owner).or_default();
-                    holding.bytes += charge(segment);
-                    holding.segments.push((segment.first_id, charge(segment)));
-                }
-                for (owner, holding) in of_queue {
-                    let (owned, holdings) = owners.entry(owner).or_default();
-                    *owned += holding.bytes;
-                    holdings.push(Holding { group: number, queue: Arc::clone(queue), ..holding });
+        // By the owner, and by the group and the queue unless that is small.
+        let mut holdings = BTreeMap::<(&str, Option<(usize, &str)>), Holding>::new();
+        for (group, history) in self.groups.iter().enumerate() {
+            for (queue, segments) in &history.queues {
+                let is_small = segments.values().map(|segment| segment.bytes).sum::<u64>() < SMALL_BYTES_MAX;
+                for segment in segments.values() {
+                    let holding = holdings.entry((&segment.owner, (!is_small).then_some((group, queue)))).or_default();
+                    let first_ms = segment.first_ms.saturating_add_signed(history.wall_offset_ms);
+                    let (first_id, bytes) = (segment.first_id, charge(segment));
+                    holding.bytes += bytes;
+                    holding.segments.push(Held { first_ms, first_id, group, queue: Arc::clone(queue), bytes });
                 }
             }
+        }
+        let mut owners = BTreeMap::<&str, (u64, BinaryHeap<Holding>)>::new();
+        for ((owner, _), mut holding) in holdings {
+            holding.segments.sort_unstable_by_key(|held| Reverse((held.first_ms, held.first_id)));
+            let (owned, holdings) = owners.entry(owner).or_default();
+            *owned += holding.bytes;
+            holdings.push(holding);
         }
         owners.into_values().collect()
     }

@@ -23,8 +23,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 const MAGIC: &[u8] = b"TJH1";
 const BLOCK_HEAD_BYTES: usize = 16;
 const EVENT_HEAD_BYTES: usize = 20;
-/// Enough for the block with a [`Header`].
-pub(super) const HEADER_BYTES_MAX: u64 = 4_096;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Header {
@@ -79,20 +77,44 @@ pub(super) fn push_event(events: &mut Vec<u8>, id: Index, at_ms: u64, what: &Wha
     events[start - 4..start].copy_from_slice(&length.to_le_bytes());
 }
 
+/// The latest time of the events that begin in the first bytes of a segment. The last block may be cut, so this checks
+/// none. Damage can only cost a search the reading of a segment, or hide jobs of a damaged one.
+pub(super) fn latest_ms(mut start: &[u8]) -> u64 {
+    let (mut latest_ms, mut is_header) = (0, true);
+    while let Some((head, rest)) = start.split_first_chunk::<BLOCK_HEAD_BYTES>() {
+        let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
+        let mut content;
+        (content, start) = rest.split_at(length.min(rest.len()));
+        while !is_header && let Some((_, at_ms, length)) = event_head(content) {
+            latest_ms = latest_ms.max(at_ms);
+            content = content.get(EVENT_HEAD_BYTES + length..).unwrap_or_default();
+        }
+        is_header = false;
+    }
+    latest_ms
+}
+
+/// The job, the time and the length of the event at the start of these bytes.
+fn event_head(bytes: &[u8]) -> Option<(Index, u64, usize)> {
+    let (id, rest) = bytes.split_first_chunk()?;
+    let (at_ms, rest) = rest.split_first_chunk()?;
+    Some((u64::from_le_bytes(*id), u64::from_le_bytes(*at_ms), u32::from_le_bytes(*rest.first_chunk()?) as usize))
+}
+
+/// The events in the content of a block.
+pub(super) fn events_in(mut content: &[u8]) -> impl Iterator<Item = Stored<'_>> {
+    std::iter::from_fn(move || {
+        let (id, at_ms, length) = event_head(content)?;
+        Some(Stored { id, at_ms, bytes: content.split_off(..EVENT_HEAD_BYTES + length)? })
+    })
+}
+
 /// What a file of keys has for one key.
 pub(super) fn key_hash(key: &str) -> [u8; 4] {
     (xxh3_64(key.as_bytes()) as u32).to_le_bytes()
 }
 
-impl<'a> Stored<'a> {
-    fn first(bytes: &'a [u8]) -> Option<Self> {
-        let (id, rest) = bytes.split_first_chunk()?;
-        let (at_ms, rest) = rest.split_first_chunk()?;
-        let length = u32::from_le_bytes(*rest.first_chunk()?) as usize;
-        let bytes = bytes.get(..EVENT_HEAD_BYTES + length)?;
-        Some(Self { id: u64::from_le_bytes(*id), at_ms: u64::from_le_bytes(*at_ms), bytes })
-    }
-
+impl Stored<'_> {
     /// None for an event that a later version has added.
     pub(super) fn what(&self) -> Option<What> {
         rmp_serde::from_slice(&self.bytes[EVENT_HEAD_BYTES..]).ok()
@@ -102,6 +124,13 @@ impl<'a> Stored<'a> {
     pub(super) fn is_send(&self) -> bool {
         self.bytes[EVENT_HEAD_BYTES..].starts_with(b"\x81\xa4Sent")
     }
+
+    /// Whether it is a send whose arguments may be absent or cut. This is much faster than to decode it.
+    pub(super) fn may_lack_arguments(&self) -> bool {
+        const FALSE: u8 = 0xc2;
+        let has = |mark: &str| memchr::memmem::find(self.bytes, mark.as_bytes()).is_some();
+        self.is_send() && (self.bytes.ends_with(&[FALSE]) || has("…") || has("..."))
+    }
 }
 
 impl<'a> Contents<'a> {
@@ -110,16 +139,15 @@ impl<'a> Contents<'a> {
         let mut contents = Self { events: Vec::new(), is_damaged: (file.len() as u64) < length };
         let mut rest = file;
         while !rest.is_empty() {
-            let Some(mut content) = first_block(rest, seed) else {
+            let Some(content) = first_block(rest, seed) else {
                 contents.is_damaged = true;
                 rest = memchr::memmem::find(&rest[1..], MAGIC).map_or(&[], |at| &rest[1 + at..]);
                 continue;
             };
             let is_header = rest.len() == file.len();
             rest = &rest[BLOCK_HEAD_BYTES + content.len()..];
-            while !is_header && let Some(event) = Stored::first(content) {
-                content = &content[event.bytes.len()..];
-                contents.events.push(event);
+            if !is_header {
+                contents.events.extend(events_in(content));
             }
         }
         contents

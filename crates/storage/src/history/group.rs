@@ -1,8 +1,8 @@
 //! The segments of one group: appends events to them, and deletes what was erased or has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::fs::{self, File};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,14 +11,12 @@ use trine_primitives::record;
 use trine_queue::history::{Batch, Erasure, Event, Life, Point, Retentions, Sent, Start, What};
 
 use super::coverage::Coverage;
-use super::format::{self, Contents, HEADER_BYTES_MAX, Header};
-use crate::Draft;
+use super::erased::Erased;
+use super::format::{self, Contents};
+use super::segment::{Folder, JOBS, KEYS, OPEN_MS_MAX, Segment, keys_of};
+use super::{Cause, Loss};
 
-/// A segment takes new jobs until it has so many, or these bytes, or this age. A lookup reads a whole segment.
-const SEGMENT_JOBS_MAX: usize = 4_096;
-const SEGMENT_OPEN_BYTES_MAX: u64 = 2 << 20;
-const SEGMENT_OPEN_MS_MAX: u64 = 3_600_000;
-/// Jobs can fail without end. So from this size on a segment takes no tracebacks, and from the next only ends.
+/// Jobs can fail without end. So from this size on a segment takes no tracebacks or logs, and from the next only ends.
 const TRACEBACKS_UP_TO_BYTES: u64 = 32 << 20;
 const ATTEMPTS_UP_TO_BYTES: u64 = 48 << 20;
 /// Time between two checks of a segment for expired jobs. Most are done with after the first one.
@@ -28,36 +26,12 @@ const UPKEEP_SEGMENTS_MAX: usize = 16;
 /// The system has written an append to disk after this time. Linux takes up to 35 s by default.
 const WRITE_BACK_MS: u64 = 60_000;
 const COVERAGE_FILE: &str = "coverage";
-pub(super) const JOBS: &str = "jobs";
-pub(super) const KEYS: &str = "keys";
+/// Once files wait for so many erasures, they are rewritten without being asked. The group's state has to remember all of
+/// them until then.
+const WAITING_ERASURES_MAX: usize = 2_000;
 
 /// A job that is old and has not ended, as far as the history knows. Its end may have fallen into a gap.
 pub type Unfinished = (Arc<str>, Index);
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Segment {
-    pub(super) first_id: Index,
-    pub(super) owner: Arc<str>,
-    /// Its jobs were sent from this elapsed time to the next one.
-    pub(super) first_ms: u64,
-    pub(super) last_ms: u64,
-    pub(super) bytes: u64,
-    pub(super) has_keys: bool,
-    /// Whether it was begun since the start, and none of its jobs has a key. Its index then needs no reading.
-    is_keyless: bool,
-    /// Its number of jobs, and the last of them. After a start, that is read only if it is needed.
-    filling: Option<(usize, Index)>,
-    checked_ms: u64,
-    /// The entry up to which the group had come at the last append.
-    written_index: Index,
-}
-
-/// The files of one group.
-#[derive(Clone, Debug)]
-pub(super) struct Folder {
-    path: PathBuf,
-    pub(super) seed: u64,
-}
 
 #[derive(Debug)]
 pub struct GroupHistory {
@@ -67,96 +41,19 @@ pub struct GroupHistory {
     pub(super) coverage: Coverage,
     saved: Coverage,
     /// The last entry whose events were appended.
-    written: Point,
+    pub(super) written: Point,
+    pub(super) erased: Arc<Erased>,
+    /// `erased` or the files have the erasures up to this entry.
+    erased_through: Index,
+    /// The erasures since no file last had an erased job.
+    waiting_erasures: usize,
     /// An earlier `written`, and the monotonic time from which it is durable.
     settling: (Point, u64),
     /// None until the group keeps a history. No file is written then.
     pub(super) retentions: Option<Arc<Retentions>>,
     pub(super) wall_offset_ms: i64,
-    /// The last error of a file, for the log.
-    pub error: Option<io::Error>,
-}
-
-impl Folder {
-    pub(super) fn file(&self, first_id: Index, kind: &str) -> PathBuf {
-        self.path.join(format!("{first_id}.{kind}"))
-    }
-
-    /// As much of a segment as can be read. [`Contents`] notices what is missing.
-    pub(super) fn read(&self, segment: &Segment) -> Vec<u8> {
-        format::read(&self.file(segment.first_id, JOBS), segment.bytes).unwrap_or_default()
-    }
-
-    fn header(&self, queue: &str, segment: &Segment) -> Vec<u8> {
-        let header = Header { queue: queue.to_owned(), owner: segment.owner.to_string(), first_ms: segment.first_ms };
-        format::block(&record::encode(&header), self.seed)
-    }
-
-    fn load(&self, first_id: Index) -> Option<(String, Segment)> {
-        let path = self.file(first_id, JOBS);
-        let start = format::read(&path, HEADER_BYTES_MAX).ok()?;
-        let Header { queue, owner, first_ms } = rmp_serde::from_slice(format::first_block(&start, self.seed)?).ok()?;
-        let bytes = fs::metadata(path).ok()?.len();
-        let last_ms = first_ms + SEGMENT_OPEN_MS_MAX;
-        Some((queue, Segment { first_id, owner: owner.into(), first_ms, last_ms, bytes, ..Segment::default() }))
-    }
-
-    fn append(&self, queue: &str, segment: &mut Segment, events: &[u8]) -> io::Result<()> {
-        let is_new = segment.bytes == 0;
-        let mut bytes = format::block(events, self.seed);
-        if is_new {
-            fs::create_dir_all(&self.path)?;
-            bytes.splice(0..0, self.header(queue, segment));
-        }
-        let mut file = OpenOptions::new().append(true).create(is_new).open(self.file(segment.first_id, JOBS))?;
-        file.write_all(&bytes)?;
-        segment.bytes += bytes.len() as u64;
-        Ok(())
-    }
-
-    fn replace(&self, path: PathBuf, bytes: &[u8], syncs: bool) -> io::Result<()> {
-        fs::create_dir_all(&self.path)?;
-        let draft = Draft::write(self.path.join("draft"), bytes)?;
-        let replaced = if syncs { draft.replace(&path) } else { draft.replace_without_sync(&path) };
-        replaced.map(drop)
-    }
-
-    fn drop_keys(&self, segment: &mut Segment) {
-        if std::mem::take(&mut segment.has_keys) {
-            let _ = fs::remove_file(self.file(segment.first_id, KEYS));
-        }
-    }
-
-    fn write_keys(&self, segment: &mut Segment) {
-        let hashes = if segment.is_keyless { Some(Vec::new()) } else { self.read_key_hashes(segment) };
-        // Without the file, a search reads the segment itself, and notices any damage.
-        if let Some(hashes) = hashes {
-            let _ = fs::write(self.file(segment.first_id, KEYS), format::block(&hashes, self.seed));
-        }
-        segment.has_keys = true;
-    }
-
-    /// None if the segment is damaged.
-    fn read_key_hashes(&self, segment: &Segment) -> Option<Vec<u8>> {
-        let file = self.read(segment);
-        let contents = Contents::of(&file, segment.bytes, self.seed);
-        let mut hashes = Vec::new();
-        for event in contents.events.iter().filter(|event| event.is_send()) {
-            if let Some(What::Sent(sent)) = event.what() {
-                hashes.extend(keys_of(&sent).flat_map(format::key_hash));
-            }
-        }
-        (!contents.is_damaged).then_some(hashes)
-    }
-
-    fn filling(&self, segment: &Segment) -> (usize, Index) {
-        segment.filling.unwrap_or_else(|| {
-            let file = self.read(segment);
-            let sends =
-                Contents::of(&file, segment.bytes, self.seed).events.into_iter().filter(|event| event.is_send());
-            sends.fold((0, segment.first_id), |(jobs, last_id), send| (jobs + 1, last_id.max(send.id)))
-        })
-    }
+    /// What was dropped since somebody has last taken this.
+    pub losses: Vec<Loss>,
 }
 
 impl GroupHistory {
@@ -171,11 +68,14 @@ impl GroupHistory {
             queues: BTreeMap::new(),
             coverage: saved.clone(),
             written: saved.durable,
+            erased: Arc::default(),
+            erased_through: saved.erasing_after.unwrap_or(Index::MAX).min(saved.durable.index),
+            waiting_erasures: 0,
             settling: (saved.durable, 0),
             saved,
             retentions: None,
             wall_offset_ms: 0,
-            error: None,
+            losses: Vec::new(),
         };
         for first_id in ids {
             let Some((queue, mut segment)) = group.folder.load(first_id) else {
@@ -221,29 +121,38 @@ impl GroupHistory {
         segment.last_ms.min(self.written.at_ms).max(segment.first_ms)
     }
 
-    /// Appends a batch, and performs its erasures. Without `has_room`, its events leave a gap.
+    /// Appends a batch, and hides the jobs of its erasures. Without `has_room`, its events leave a gap.
     pub fn write(&mut self, mut batch: Batch, has_room: bool) {
+        let mut performed = 0;
         if let Some(start) = &batch.start {
-            let performed = self.written.index.min(start.after.index);
-            batch.erasures.retain(|erasure| erasure.index > performed);
+            performed = self.erased_through.min(start.after.index);
             self.start(start);
         }
         self.coverage.since_ms = self.coverage.since_ms.max(batch.began_ms);
-        self.retentions = batch.retentions;
+        self.retentions = batch.retentions.take();
         self.wall_offset_ms = batch.wall_offset_ms;
         if batch.through.index > self.written.index {
             self.written = batch.through;
         }
+        batch.dropped.iter().for_each(|(queue, gap)| self.coverage.add_dropped(queue, *gap));
+        for erasure in &batch.erasures {
+            Arc::make_mut(&mut self.erased).add(erasure);
+            if erasure.index > performed {
+                self.erase(erasure);
+            }
+        }
+        self.erased_through = self.written.index;
         if has_room {
+            batch.read_bodies();
             self.append(batch.events);
         } else if !batch.events.is_empty() {
             self.coverage.add_gap(0, batch.through.at_ms);
+            self.lose(Cause::Disk, batch.bytes() as u64, "new events, because the disk is nearly full".to_owned());
         }
-        batch.erasures.iter().for_each(|erasure| self.erase(erasure));
     }
 
     fn start(&mut self, start: &Start) {
-        if start.forgotten_index > self.written.index {
+        if start.forgotten_index > self.erased_through {
             let _ = fs::remove_dir_all(&self.folder.path);
             *self = Self::open(self.folder.path.clone(), self.folder.seed);
             self.queues.clear();
@@ -256,32 +165,42 @@ impl GroupHistory {
         }
     }
 
-    fn append(&mut self, events: Vec<Event>) {
+    /// Appends events whose bodies are read. Returns the first ids of the segments that have got some.
+    pub(super) fn append(&mut self, events: Vec<Event>) -> Vec<Index> {
         // The encoded events for each segment, by its first id.
         let mut blocks = BTreeMap::<Index, (Arc<str>, Vec<u8>)>::new();
         for Event { queue, id, at_ms, mut what } in events {
-            if let What::Sent(sent) = &mut what {
-                sent.read_body();
+            if self.erased.has(&queue, id) {
+                continue;
+            }
+            if let What::Sent(sent) = &what {
                 let unwritten = |first_id| blocks.get(&first_id).map_or(0, |(_, block)| block.len() as u64);
                 self.place_job(&queue, id, at_ms, sent, &unwritten);
             }
-            let Some((_, segment)) = self.queues.get(&queue).and_then(|segments| segments.range(..=id).next_back())
-            else {
+            let segments = self.queues.get_mut(&queue);
+            let Some((_, segment)) = segments.and_then(|segments| segments.range_mut(..=id).next_back()) else {
                 continue;
             };
-            let is_beyond = segment.filling.is_some_and(|(_, last_id)| id > last_id);
-            if !is_beyond && make_fit(&mut what, segment.bytes) {
+            let (_, last_id) = self.folder.filling(segment);
+            if id <= last_id && make_fit(&mut what, segment.bytes) {
                 let (_, block) = blocks.entry(segment.first_id).or_insert_with(|| (queue, Vec::new()));
                 format::push_event(block, id, at_ms, &what);
+                if let What::Sent(sent) = what
+                    && let Some(original) = sent.original
+                {
+                    format::push_event(block, id, at_ms, &What::Original(Box::new(original)));
+                }
             }
         }
-        for (first_id, (queue, block)) in blocks {
-            let Some(segment) = self.queues.get_mut(&queue).and_then(|it| it.get_mut(&first_id)) else { continue };
+        for (first_id, (queue, block)) in &blocks {
+            let Some(segment) = self.queues.get_mut(queue).and_then(|it| it.get_mut(first_id)) else { continue };
+            segment.written_ms = segment.changed_ms(self.wall_offset_ms).max(self.written.at_ms);
             segment.written_index = self.written.index;
-            if let Err(error) = self.folder.append(&queue, segment, &block) {
-                self.give_up(&queue, first_id, error);
+            if let Err(error) = self.folder.append(queue, segment, block) {
+                self.give_up(queue, *first_id, &error);
             }
         }
+        blocks.into_keys().collect()
     }
 
     /// Counts a job in the segment before it, or begins a segment with it.
@@ -290,9 +209,9 @@ impl GroupHistory {
         let segments = self.queues.entry(Arc::clone(queue)).or_default();
         if let Some((_, segment)) = segments.range_mut(..=id).next_back() {
             let (jobs, last_id) = self.folder.filling(segment);
-            let is_open = jobs < SEGMENT_JOBS_MAX
-                && segment.bytes + unwritten(segment.first_id) < SEGMENT_OPEN_BYTES_MAX
-                && at_ms <= segment.first_ms + SEGMENT_OPEN_MS_MAX;
+            // A segment that went on after a gap would later get all jobs of that gap, however many they are.
+            let follows_gap = self.coverage.gaps.iter().any(|gap| segment.first_ms < gap.to_ms && gap.to_ms <= at_ms);
+            let is_open = !follows_gap && segment.is_open(jobs, segment.bytes + unwritten(segment.first_id), at_ms);
             let is_repeated = id <= last_id;
             if is_open || is_repeated {
                 segment.filling = Some((jobs + usize::from(!is_repeated), last_id.max(id)));
@@ -307,19 +226,31 @@ impl GroupHistory {
             owner: sent.sender.as_str().into(),
             first_ms: at_ms,
             last_ms: at_ms,
+            written_index: self.written.index,
             ..Segment::default()
         };
         segments.insert(id, Segment { filling: Some((1, id)), is_keyless, ..first });
     }
 
+    pub(super) fn lose(&mut self, cause: Cause, bytes: u64, what: String) {
+        match self.losses.iter_mut().find(|loss| loss.cause == cause) {
+            Some(loss) => loss.bytes += bytes,
+            None => self.losses.push(Loss { cause, bytes, what }),
+        }
+    }
+
+    fn note_error(&mut self, bytes: u64, error: &io::Error) {
+        self.lose(Cause::Damage, bytes, format!("a file in {}: {error}", self.folder.path.display()));
+    }
+
     fn note_damage(&mut self, from_ms: u64, to_ms: u64) {
         self.coverage.add_gap(from_ms, to_ms);
-        self.error = Some(io::Error::other(format!("a file in {} is damaged or missing", self.folder.path.display())));
+        self.note_error(0, &io::Error::other("it is damaged or missing"));
     }
 
     /// Deletes a segment that cannot be written. That also frees room, if the disk is full.
-    fn give_up(&mut self, queue: &str, first_id: Index, error: io::Error) {
-        self.error = Some(error);
+    fn give_up(&mut self, queue: &str, first_id: Index, error: &io::Error) {
+        self.note_error(self.queues[queue][&first_id].bytes, error);
         if let Some(segment) = self.remove(queue, first_id) {
             self.coverage.add_gap(segment.first_ms, self.last_ms(&segment));
         }
@@ -333,29 +264,58 @@ impl GroupHistory {
         }
         self.folder.drop_keys(&mut segment);
         if let Err(error) = fs::remove_file(self.folder.file(first_id, JOBS)) {
-            self.error.get_or_insert(error);
+            self.note_error(0, &error);
         }
         Some(segment)
     }
 
+    /// Deletes the segments that have only jobs of an erasure, and marks those that have others too.
     fn erase(&mut self, erasure: &Erasure) {
-        for queue in Vec::from_iter(self.queues.keys().filter(|queue| erasure.covers(queue)).cloned()) {
-            let mut reached = Vec::from_iter(self.queues[&queue].range(..=erasure.last).map(|(first_id, _)| *first_id));
-            if let Some(newest) = reached.pop() {
-                self.retain(&queue, newest, &mut |id, _| !(erasure.first..=erasure.last).contains(&id));
-            }
-            for first_id in reached.into_iter().filter(|first_id| *first_id >= erasure.first) {
-                self.remove(&queue, first_id);
-            }
+        let following = self.queues.range(Arc::<str>::from(erasure.queue.as_str())..).map(|(queue, _)| queue);
+        let named = following.take_while(|queue| queue.starts_with(&erasure.queue));
+        for queue in Vec::from_iter(named.filter(|queue| erasure.covers(queue)).cloned()) {
+            let segments = self.queues.get_mut(&queue).expect("the queue was found");
+            let mut reached = segments.range_mut(..=erasure.last).rev();
+            let Some((_, newest)) = reached.next() else { continue };
+            newest.has_erased = true;
+            let older = Vec::from_iter(reached.map(|(first_id, _)| *first_id).take_while(|id| *id >= erasure.first));
+            older.into_iter().for_each(|first_id| drop(self.remove(&queue, first_id)));
+            self.waiting_erasures += 1;
+            let before = erasure.index.saturating_sub(1);
+            self.coverage.erasing_after = Some(self.coverage.erasing_after.unwrap_or(before).min(before));
         }
     }
 
-    /// Rewrites a segment with only these jobs, and without any damage.
+    /// Whether a file may still have the bytes of an erased job.
+    pub fn has_erased_jobs(&self) -> bool {
+        self.waiting_erasures > 0
+    }
+
+    /// Rewrites a few of the files that have erased jobs, each once for all its erasures. Returns whether more are left.
+    pub fn remove_erased(&mut self) -> bool {
+        if !self.has_erased_jobs() {
+            return false;
+        }
+        let marked = self.segments().filter(|(_, segment)| segment.has_erased).take(UPKEEP_SEGMENTS_MAX);
+        let marked = Vec::from_iter(marked.map(|(queue, segment)| (Arc::clone(queue), segment.first_id)));
+        for (queue, first_id) in &marked {
+            self.retain(queue, *first_id, &mut |_, _| true);
+        }
+        if marked.len() < UPKEEP_SEGMENTS_MAX {
+            self.waiting_erasures = 0;
+            self.coverage.erasing_after = None;
+        }
+        self.has_erased_jobs()
+    }
+
+    /// Rewrites a segment with only these jobs, and without erased ones or any damage.
     fn retain(&mut self, queue: &str, first_id: Index, keeps: &mut dyn FnMut(Index, &Life) -> bool) {
-        let mut segment = self.queues[queue][&first_id].clone();
+        let segment = self.queues.get_mut(queue).and_then(|it| it.get_mut(&first_id)).expect("the segment is listed");
+        segment.has_erased = false;
+        let mut segment = segment.clone();
         let file = self.folder.read(&segment);
         let contents = Contents::of(&file, segment.bytes, self.folder.seed);
-        let lives = contents.lives(queue, &|_| true);
+        let lives = contents.lives(queue, &|id| !self.erased.has(queue, id));
         let kept = BTreeSet::from_iter(lives.filter(|(id, life)| keeps(*id, life)).map(|(id, _)| id));
         let events = Vec::from_iter(contents.events.iter().filter(|it| kept.contains(&it.id)).map(|it| it.bytes));
         if contents.is_damaged {
@@ -368,7 +328,7 @@ impl GroupHistory {
                 [self.folder.header(queue, &segment), format::block(&events.concat(), self.folder.seed)].concat();
             // The coverage says that these jobs are on disk, so the old file has to stay until the new one is.
             if let Err(error) = self.folder.replace(self.folder.file(first_id, JOBS), &bytes, true) {
-                return self.give_up(queue, first_id, error);
+                return self.give_up(queue, first_id, &error);
             }
             segment.bytes = bytes.len() as u64;
             self.folder.drop_keys(&mut segment);
@@ -381,11 +341,16 @@ impl GroupHistory {
         let Some(retentions) = self.retentions.clone() else { return Vec::new() };
         let now_ms = self.now_ms(wall_ms);
         let unfinished = self.expire(&retentions, now_ms);
+        let is_due = self.waiting_erasures >= WAITING_ERASURES_MAX || self.erased.has_too_many();
+        if is_due && !self.remove_erased() && self.erased.has_too_many() {
+            self.erased = Arc::new(self.erased.newest());
+        }
         let full = self.queues.values_mut().flat_map(|segments| segments.values_mut().rev().skip(1));
         for segment in full.filter(|segment| !segment.has_keys).take(UPKEEP_SEGMENTS_MAX) {
             self.folder.write_keys(segment);
         }
         self.coverage.evicted_ms.retain(|queue, sent_ms| *sent_ms + retentions.of(queue).keep_ms > now_ms);
+        self.coverage.dropped.retain(|queue, gap| gap.to_ms + retentions.of(queue).keep_ms > now_ms);
         if mono_ms >= self.settling.1 {
             self.coverage.durable = self.settling.0;
             self.settling = (self.written, mono_ms + WRITE_BACK_MS);
@@ -400,8 +365,9 @@ impl GroupHistory {
             let keep_ms = retentions.age_ms_max(queue, now_ms);
             // Most jobs end within a minute, and then the whole segment can go without a rewrite.
             let is_due = |it: &&mut Segment| {
-                keep_ms == 0
-                    || now_ms > (it.last_ms + keep_ms + keep_ms.min(60_000)).max(it.checked_ms + EXPIRY_EVERY_MS)
+                // A small segment goes on taking jobs, which must not keep its first ones.
+                let sent_ms = it.last_ms.min(it.first_ms + OPEN_MS_MAX);
+                keep_ms == 0 || now_ms > (sent_ms + keep_ms + keep_ms.min(60_000)).max(it.checked_ms + EXPIRY_EVERY_MS)
             };
             for segment in segments.values_mut().filter(is_due).take(UPKEEP_SEGMENTS_MAX - due.len()) {
                 segment.checked_ms = now_ms;
@@ -427,7 +393,7 @@ impl GroupHistory {
         let bytes = format::block(&record::encode(&self.coverage), self.folder.seed);
         match self.folder.replace(self.folder.path.join(COVERAGE_FILE), &bytes, false) {
             Ok(()) => self.saved = self.coverage.clone(),
-            Err(error) => self.error = Some(error),
+            Err(error) => self.note_error(0, &error),
         }
     }
 
@@ -442,15 +408,10 @@ impl GroupHistory {
         let folder = Some(self.folder.path.clone()).filter(|path| path.exists());
         match files.into_iter().chain(folder).try_for_each(|path| trine_platform::sync_all(&File::open(path)?)) {
             Ok(()) => self.coverage.durable = self.written,
-            Err(error) => self.error = Some(error),
+            Err(error) => self.note_error(0, &error),
         }
         self.save_coverage();
     }
-}
-
-/// The keys by which a job can be looked up.
-fn keys_of(sent: &Sent) -> impl Iterator<Item = &str> {
-    [sent.unique.as_str(), sent.task_id.as_str()].into_iter().filter(|key| !key.is_empty())
 }
 
 /// A job that is in its queue never expires, however long it waits or lies dead.
@@ -462,7 +423,9 @@ pub(super) fn has_expired(life: &Life, keep_ms: u64, now_ms: u64) -> bool {
 fn make_fit(what: &mut What, segment_bytes: u64) -> bool {
     let is_full = segment_bytes >= ATTEMPTS_UP_TO_BYTES;
     match what {
-        What::Reported(report) if segment_bytes >= TRACEBACKS_UP_TO_BYTES => report.traceback.clear(),
+        What::Reported(report) if segment_bytes >= TRACEBACKS_UP_TO_BYTES => {
+            (report.traceback, report.log) = Default::default();
+        }
         What::Ended { state, ending, .. } if is_full => {
             ending.iter_mut().for_each(|ending| ending.steps.clear());
             return *state != trine_protocol::queue::JobState::Dead;

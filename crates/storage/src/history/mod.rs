@@ -12,10 +12,13 @@
 //! | module | job |
 //! | --- | --- |
 //! | `format` | the bytes of the files |
+//! | `segment` | one segment, and its files |
+//! | `erased` | which jobs are erased |
 //! | `group` | the segments of one group: appends, erasures, expiry |
 //! | `coverage` | what a group's history lacks |
 //! | `eviction` | which segments go when room is short |
 //! | `search` | answers a query |
+//! | `copy` | fills the gaps from another replica |
 //!
 //! # Invariants
 //! - No error of a file stops the node. It becomes a gap, which answers tell of.
@@ -24,21 +27,46 @@
 //! # Caveats
 //! - Appends are not synced. `coverage` relies on the system writing them within a minute.
 
+mod copy;
 mod coverage;
+mod erased;
 mod eviction;
 mod format;
 mod group;
 mod search;
+mod segment;
 #[cfg(test)]
 mod tests;
 
 use std::path::Path;
 
+pub use copy::{Appended, Page};
 pub use group::{GroupHistory, Unfinished};
 pub use search::Search;
 
 /// Its name in the data directory.
 pub const FOLDER: &str = "history";
+
+/// Records or events that a node has dropped before their time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Loss {
+    pub cause: Cause,
+    pub bytes: u64,
+    /// What was dropped first, and why.
+    pub what: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// The history has reached its limit.
+    Limit,
+    /// The disk is nearly full.
+    Disk,
+    /// Events came faster than the disk took them.
+    Overload,
+    /// A file cannot be read or written.
+    Damage,
+}
 
 /// The histories of all groups of a node. Every method blocks.
 #[derive(Debug, Default)]

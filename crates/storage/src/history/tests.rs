@@ -45,6 +45,10 @@ fn batch(events: Vec<Event>, through: u64) -> Batch {
     Batch { events, through: point(through), retentions: Some(Default::default()), ..Batch::default() }
 }
 
+fn erasure(index: u64, queue: &str, first: u64, last: u64) -> Erasure {
+    Erasure { index, queue: queue.into(), first, last, is_prefix: false }
+}
+
 fn query(text: &str) -> Query {
     let mut query = Query { scope: Scope::all(), count_max: 100, is_whole: true, ..Query::default() };
     query.filter.text = text.into();
@@ -73,6 +77,10 @@ impl Node {
         self.history = HistoryFiles::open(self.directory.path(), 1, 7);
         let start = Some(Start { after: point(after), forgotten_index: 0 });
         self.write(Batch { start, erasures, ..batch(Vec::new(), after) });
+    }
+
+    fn remove_erased(&mut self) {
+        while self.history.groups[0].remove_erased() {}
     }
 
     fn page(&self, query: &Query, has_time: bool) -> Merged {
@@ -174,11 +182,14 @@ fn an_erasure_deletes_the_bytes_also_on_a_replica_that_was_away() {
     let mut node = Node::new();
     node.run("q#1", 1..=3);
     node.run("other", 4..=4);
-    let erasure = |index, queue: &str, first, last| vec![Erasure { index, queue: queue.into(), first, last }];
-    node.write(Batch { erasures: erasure(5, "q#1", 2, 2), ..batch(Vec::new(), 5) });
+    let erasures = |index, queue: &str, first, last| vec![erasure(index, queue, first, last)];
+    node.write(Batch { erasures: erasures(5, "q#1", 2, 2), ..batch(Vec::new(), 5) });
+    assert_eq!(ids(&node.find("").jobs), [4, 3, 1]);
+    node.remove_erased();
     assert!(!node.has_bytes("<2>") && node.has_bytes("<1>") && node.has_bytes("<3>"));
-    node.restart(20, erasure(9, "q", 0, 9));
+    node.restart(20, erasures(9, "q", 0, 9));
     assert_eq!(ids(&node.find("").jobs), [4]);
+    node.remove_erased();
     assert!(!node.has_bytes("<1>"));
     node.write(Batch { start: Some(Start { after: point(90), forgotten_index: 50 }), ..batch(Vec::new(), 90) });
     assert_eq!((node.history.bytes(), node.find("").complete_since_ms), (0, point(90).at_ms));
@@ -217,7 +228,7 @@ fn a_file_that_was_deleted_while_the_node_was_stopped_leaves_a_gap() {
     fs::remove_file(node.directory.path().join("history/0/1.jobs")).unwrap();
     node.restart(9, Vec::new());
     assert_eq!(node.find("").complete_since_ms, point(9).at_ms);
-    assert!(node.history.groups[0].error.take().unwrap().to_string().contains("damaged or missing"));
+    assert!(node.history.groups[0].losses[0].what.contains("damaged or missing"));
 }
 
 #[test]
@@ -232,12 +243,106 @@ fn an_old_gap_still_counts_because_a_job_from_then_may_have_only_just_ended() {
 #[test]
 fn a_replay_that_is_interrupted_before_an_erasure_does_not_bring_the_job_back() {
     let mut node = Node::new();
-    let erasures = vec![Erasure { index: 5, queue: "q".into(), first: 2, last: 2 }];
+    let erasures = vec![erasure(5, "q", 2, 2)];
     node.run("q", 1..=3);
     node.write(Batch { erasures: erasures.clone(), ..batch(Vec::new(), 5) });
     node.history.groups[0].close();
     node.restart(1, Vec::new());
     node.run("q", 2..=3);
     node.write(Batch { start: Some(Start { after: point(9), forgotten_index: 0 }), erasures, ..batch(Vec::new(), 9) });
+    assert_eq!(ids(&node.find("").jobs), [3, 1]);
+    node.remove_erased();
     assert!(!node.has_bytes("<2>") && node.has_bytes("<3>"));
+}
+
+#[test]
+fn an_erasure_that_no_file_has_yet_outlasts_a_restart() {
+    let mut node = Node::new();
+    node.run("q", 1..=3);
+    node.write(Batch { erasures: vec![erasure(5, "q", 2, 2)], ..batch(Vec::new(), 5) });
+    node.history.groups[0].close();
+    node.restart(5, vec![erasure(5, "q", 2, 2)]);
+    assert_eq!(ids(&node.find("").jobs), [3, 1]);
+    node.remove_erased();
+    assert!(!node.has_bytes("<2>"));
+}
+
+#[test]
+fn a_thousand_erasures_write_each_file_once() {
+    let written = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse::<u64>().ok())
+    };
+    let mut node = Node::new();
+    node.run("q", 1..=20_000);
+    let (stored, before) = (node.history.bytes(), written());
+    for number in 1..=1_000 {
+        let (index, id) = (20_000 + number, 20 * number);
+        node.write(Batch { erasures: vec![erasure(index, "q", id, id)], ..batch(Vec::new(), index) });
+        node.history.groups[0].upkeep(START_MS, 0);
+    }
+    node.remove_erased();
+    assert!(!node.has_bytes("<19980>") && node.has_bytes("<19981>"));
+    // Only Linux counts what a thread writes.
+    assert!(written().zip(before).is_none_or(|(after, before)| after - before < stored + stored / 10));
+}
+
+#[test]
+fn an_erasure_of_a_prefix_leaves_other_queues_and_later_jobs() {
+    let mut node = Node::new();
+    (1..).zip(["shop.pay", "shop.mail#1", "shopping"]).for_each(|(id, queue)| node.run(queue, id..=id));
+    let erasures = vec![Erasure { is_prefix: true, ..erasure(4, "shop.", 0, 4) }];
+    node.write(Batch { erasures, ..batch(Vec::new(), 4) });
+    node.run("shop.pay", 5..=5);
+    node.remove_erased();
+    assert_eq!(ids(&node.find("").jobs), [5, 3]);
+    assert!(!node.has_bytes("<1>") && !node.has_bytes("<2>"));
+}
+
+#[test]
+fn small_queues_that_fit_push_nothing_out() {
+    let mut node = Node::new();
+    (1..=200).for_each(|id| node.run(&format!("q{id}"), id..=id));
+    node.history.evict(1 << 20, true);
+    assert_eq!(node.page(&Query { count_max: 500, ..query("") }, true).jobs.len(), 200);
+    assert_eq!(node.history.groups[0].losses, []);
+}
+
+#[test]
+fn events_that_were_dropped_leave_a_gap_only_for_their_queue() {
+    let mut node = Node::new();
+    let mut both = batch([job("flood", 30), job("shop", 31)].concat(), 31);
+    both.drop_events(&|queue| queue == "flood");
+    node.write(both);
+    let of = |queue| node.page(&Query { scope: Scope::one(queue), ..query("") }, true);
+    assert!(ids(&of("shop").jobs) == [31] && of("shop").complete_since_ms < START_MS);
+    assert_eq!(of("flood").complete_since_ms, point(30).at_ms);
+}
+
+#[test]
+fn a_new_replica_copies_all_jobs_in_pages_and_none_twice() {
+    let (mut old, mut new) = (Node::new(), Node::new());
+    old.run("q", 1..=9_000);
+    (9_001..=9_300).for_each(|id| old.run(&format!("small{id}"), id..=id));
+    old.write(Batch { erasures: vec![erasure(9_301, "q", 17, 17)], ..batch(Vec::new(), 9_301) });
+    new.restart(9_301, Vec::new());
+    [&mut old, &mut new].into_iter().for_each(|node| node.run("q", 9_302..=9_310));
+    let gaps = new.history.groups[0].gaps().to_vec();
+    let mut sizes = Vec::new();
+    for _ in 0..2 {
+        let mut from = Some(Default::default());
+        while let Some(next) = from {
+            let copied =
+                old.history.groups[0].page(&Wanted { gaps: gaps.clone(), from: next, ..Wanted::default() }).read();
+            new.history.groups[0].add_copied(&copied.jobs).sync().unwrap();
+            from = copied.next;
+        }
+        sizes.push(new.history.bytes());
+    }
+    new.history.groups[0].fill_gaps(&Lacks::default());
+    let all = Query { count_max: 10_000, ..query("") };
+    let (copy, original) = (new.page(&all, true), old.page(&all, true));
+    assert!(copy.jobs == original.jobs && copy.jobs.len() == 9_308);
+    assert_eq!((copy.complete_since_ms, sizes[1]), (original.complete_since_ms, sizes[0]));
+    assert!(!new.has_bytes("<17>"));
 }

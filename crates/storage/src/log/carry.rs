@@ -28,7 +28,8 @@ impl<M: Medium> SegmentLog<M> {
     /// Decides whether to carry the live records of the oldest needed segment.
     pub(super) fn choose_what_to_carry(&mut self, needed: u64, quiet: bool) {
         let old = self.segment.number >= needed + CARRY_AGE_SEGMENTS;
-        if !(old || quiet) || self.segment.number == needed || !self.carrying.is_empty() {
+        let is_wiped = needed < self.wiped_below;
+        if !(old || quiet || is_wiped) || self.segment.number == needed || !self.carrying.is_empty() {
             return;
         }
         let mut live = 0;
@@ -45,7 +46,7 @@ impl<M: Medium> SegmentLog<M> {
         let mostly_dead = live_there <= self.options.segment_bytes / 4;
         let too_much = segments * self.options.segment_bytes > 4 * (live + self.options.segment_bytes);
         let little = quiet && 4 * live <= 3 * self.options.segment_bytes;
-        if little || (old && (mostly_dead || too_much)) {
+        if is_wiped || little || (old && (mostly_dead || too_much)) {
             self.carrying = there.into_iter().collect();
         }
     }

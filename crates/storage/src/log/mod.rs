@@ -22,7 +22,7 @@
 //! durable; so a missing segment is noticed. A group that hardly writes would keep old segments forever. Therefore the
 //! live records of an old, mostly dead segment are *carried*: copied to the end of the log, a few after each round.
 //! This keeps the files below about four times the live data plus [`CARRY_AGE_SEGMENTS`] segments, and shrinks an idle
-//! log to one segment.
+//! log to one segment. A *wipe* begins a new segment, and carries the live records of all earlier ones.
 //!
 //! # Invariants
 //! - Sequence numbers of records increase by one across all segments, and each record holds the CRC of the one before.
@@ -125,6 +125,8 @@ pub struct SegmentLog<M: Medium = Folder> {
     recount: bool,
     /// Records of the oldest segment that are still to be carried.
     carrying: VecDeque<RecordLocation>,
+    /// The segments before this one have to go, whatever they hold.
+    wiped_below: u64,
     bytes_since_idle: u64,
     /// The current interval of [`SegmentLog::has_been_quiet`].
     interval: Interval,
@@ -252,6 +254,7 @@ impl<M: Medium> SegmentLog<M> {
             needed: Needed { segment: recovery.needed, stated_by: durable_through },
             recount: true,
             carrying: VecDeque::new(),
+            wiped_below: 0,
             bytes_since_idle: 0,
             interval: Interval::default(),
             failed: false,
@@ -391,6 +394,9 @@ impl<M: Medium> SegmentLog<M> {
 
     /// Does the work of [`LogStore::idle`].
     fn tidy(&mut self, now_us: u64) -> Result<(), StorageError> {
+        if self.segment.number < self.wiped_below {
+            self.rotate(0)?;
+        }
         let Needed { segment: mut needed, stated_by } = self.needed;
         while self.oldest < needed && stated_by <= self.durable_through {
             mark(Rare::SegmentRemoved);
@@ -455,6 +461,14 @@ impl<M: Medium> LogStore for SegmentLog<M> {
             Err(error) if error.is_retryable() => Ok(()),
             done => done,
         }
+    }
+
+    fn begin_wipe(&mut self) {
+        self.wiped_below = self.segment.number + 1;
+    }
+
+    fn is_wiping(&self) -> bool {
+        self.oldest < self.wiped_below
     }
 
     fn bytes_on_disk(&self) -> u64 {

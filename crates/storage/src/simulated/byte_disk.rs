@@ -123,6 +123,10 @@ impl LogStore for ByteDisk {
     fn idle(&mut self, now_us: u64) -> Result<(), StorageError> {
         self.log().idle(now_us)
     }
+
+    fn begin_wipe(&mut self) {
+        self.log().begin_wipe();
+    }
 }
 
 impl SimulatedDisk for ByteDisk {

@@ -99,6 +99,8 @@ pub struct SledStore {
     /// The weight of the values that were replaced or removed since the last rewrite; None before the first one.
     dead_weight: Option<u64>,
     rewrite: Option<rewrite::Rewrite>,
+    /// The database has to be rewritten, however little of it is dead.
+    is_wiping: bool,
     pointers: BTreeMap<GroupId, Pointer>,
     /// The generation of each group in which a snapshot is staged.
     staging: BTreeMap<GroupId, u32>,
@@ -456,6 +458,16 @@ impl StateStore for SledStore {
             return Ok(true);
         }
         self.attempt(Self::rewrite_if_mostly_dead)
+    }
+
+    fn begin_wipe(&mut self) -> Result<(), StorageError> {
+        self.is_wiping = true;
+        // A copy that is under way has the records that were removed since it began.
+        self.put_off_reclaiming()
+    }
+
+    fn is_wiping(&self) -> bool {
+        self.is_wiping
     }
 
     fn put_off_reclaiming(&mut self) -> Result<(), StorageError> {

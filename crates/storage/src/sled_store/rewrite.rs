@@ -1,5 +1,5 @@
 //! Rewrites a store that is mostly dead, because neither sled's file nor the memory that sled keeps for it shrinks by
-//! itself.
+//! itself. A wipe rewrites any store.
 //!
 //! ```text
 //!   <state>/sled-1, in use ──▶ <state>/sled-2: everything copied, synced ──▶ sled-2/whole ──▶ sled-2 in use, sled-1 removed
@@ -45,7 +45,7 @@ impl SledStore {
     /// Does a step of a rewrite, if one is under way or due. Returns whether more remain. Everything must be durable.
     pub(super) fn rewrite_if_mostly_dead(&mut self) -> Result<bool, StorageError> {
         let under_way = self.rewrite.take();
-        if under_way.is_none() && !self.is_mostly_dead() {
+        if under_way.is_none() && !self.is_wiping && !self.is_mostly_dead() {
             return Ok(false);
         }
         let stepped = under_way.map_or_else(|| self.begin_rewrite(), Ok).and_then(|mut rewrite| {
@@ -141,7 +141,7 @@ impl SledStore {
     fn switch_to(&mut self, next: Database) -> Result<(), StorageError> {
         self.shared.replace(&next.tree);
         let old = std::mem::replace(&mut self.database, next).number;
-        (self.dead_weight, self.rewrite_above) = (Some(0), 0);
+        (self.dead_weight, self.rewrite_above, self.is_wiping) = (Some(0), 0, false);
         // This thread may now be idle for long, and the allocator would keep the old database's cache meanwhile.
         trine_platform::release_free_memory();
         match remove(&self.path, old) {

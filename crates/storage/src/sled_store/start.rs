@@ -62,6 +62,7 @@ impl SledStore {
             rewrite_above: 0,
             dead_weight: None,
             rewrite: None,
+            is_wiping: false,
             pointers: BTreeMap::new(),
             staging: BTreeMap::new(),
             dead: Vec::new(),

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use trine_cache::JournalRecord;
 use trine_primitives::ids::GroupId;
 use trine_replica::effect::Write;
@@ -16,6 +17,9 @@ use super::state::StateHandle;
 use super::{Fatal, LOG_WAITING_MAX, ROUND_BULK_BYTES_MAX, ROUND_BYTES_MAX, SPACE_RETRY, SharedFatal, spawn_thread};
 use crate::stats::{add, set};
 use crate::{LogStore, StorageError, StorageStats};
+
+/// The pause between two steps of a wipe, unless a write comes. A full disk may hold a wipe up for long.
+const WIPE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Owns the log's thread.
 #[derive(Debug)]
@@ -43,6 +47,8 @@ struct LogQueue {
     /// The state store's thread has exited, so a snapshot will never be installed.
     install_lost: bool,
     delay: RoundDelay,
+    /// Asks for a wipe, and is told of its end.
+    wipe: Option<oneshot::Sender<()>>,
 }
 
 impl LogHandle {
@@ -74,6 +80,16 @@ impl LogHandle {
             loans.note_submitted();
         }
         Ok(())
+    }
+
+    /// Removes every file with an entry that the writes so far have compacted. One call runs at a time.
+    ///
+    /// # Errors
+    /// [`Stopped`] if the thread has exited.
+    pub async fn wipe(&self) -> Result<(), Stopped> {
+        let (wipe, wiped) = oneshot::channel();
+        self.inbox.put_always(|queue| queue.wipe = Some(wipe))?;
+        wiped.await.map_err(|_| Stopped)
     }
 }
 
@@ -171,11 +187,25 @@ impl<L: LogStore + Send + 'static> SharedLog for Worker<L> {
 impl<L: LogStore + Send + 'static> Worker<L> {
     /// Writes rounds until the thread is stopped and nothing is queued. Returns the log unless it has failed.
     fn run(self: Arc<Self>, loans: Option<&Loans>) -> Option<L> {
-        while let Some(writes) = self.inbox.take(|queue| self.take_round(queue), |queue| queue.writes.is_empty()) {
+        let mut wipe = None;
+        loop {
+            let is_wiping = wipe.is_some() && !self.inbox.is_stopping();
+            let take = |queue: &mut LogQueue| {
+                self.take_round(queue).or_else(|| (is_wiping || queue.wipe.is_some()).then(|| Ok(Vec::new())))
+            };
+            let Some(writes) = self.inbox.take(take, |queue| queue.writes.is_empty()) else { break };
+            if writes.as_ref().is_ok_and(Vec::is_empty) {
+                self.attempt(L::sync)?;
+                self.tidy()?;
+                self.follow_wipe(&mut wipe)?;
+                self.inbox.wait_for(WIPE_PAUSE, |queue| !queue.writes.is_empty());
+                continue;
+            }
             let round = self.attempt(|log| self.write_round(log, &writes?))?;
             let delay_until_us = self.inbox.take_now(|queue| queue.delay.after(&round));
             self.report(&round);
             self.tidy()?;
+            self.follow_wipe(&mut wipe)?;
             if let Some(until_us) = delay_until_us {
                 let left = Duration::from_micros(until_us.saturating_sub((self.micros)()));
                 self.inbox.wait_for(left, |queue| queue.delay.have_all_returned());
@@ -210,6 +240,25 @@ impl<L: LogStore + Send + 'static> Worker<L> {
             set(&self.stats.log_disk_bytes, log.bytes_on_disk());
             Ok(())
         })
+    }
+
+    /// Begins a wipe that is asked for, and reports the end of the one that is under way.
+    fn follow_wipe(&self, wipe: &mut Option<oneshot::Sender<()>>) -> Option<()> {
+        // A wipe would carry the entries that a queued write is about to drop.
+        let drops_entries = |write: &Write| write.compact.is_some() || has_snapshot(write);
+        let asked = self.inbox.take_now(|queue| queue.wipe.take_if(|_| !queue.writes.iter().any(drops_entries)));
+        if asked.is_some() {
+            *wipe = asked;
+            self.attempt(|log| {
+                log.begin_wipe();
+                Ok(())
+            })?;
+        }
+        if wipe.is_some() && !self.attempt(|log| Ok(log.is_wiping()))? {
+            // Nobody waits if the node is stopping.
+            let _ = wipe.take()?.send(());
+        }
+        Some(())
     }
 
     /// The writes of the next round. None if none is ready.

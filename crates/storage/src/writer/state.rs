@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
+use tokio::sync::oneshot;
 use trine_primitives::ids::GroupId;
 use trine_raft::Snapshot;
 use trine_replica::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone};
@@ -49,15 +50,16 @@ enum Job {
     SnapshotIo(GroupId, SnapshotIo),
     /// Comes with a write to the log and takes no room of its own.
     Install(GroupId, Snapshot, Box<dyn FnOnce() + Send>),
+    Wipe(oneshot::Sender<()>),
 }
 
 impl Job {
-    fn group(&self) -> GroupId {
+    fn group(&self) -> Option<GroupId> {
         match self {
-            Self::Checkpoint(checkpoint) => checkpoint.group,
-            Self::Fetch(fetch) => fetch.group,
-            Self::SnapshotIo(group, _) => *group,
-            Self::Install(group, ..) => *group,
+            Self::Checkpoint(checkpoint) => Some(checkpoint.group),
+            Self::Fetch(fetch) => Some(fetch.group),
+            Self::SnapshotIo(group, _) | Self::Install(group, ..) => Some(*group),
+            Self::Wipe(_) => None,
         }
     }
 
@@ -110,6 +112,16 @@ impl StateHandle {
         }
     }
 
+    /// Replaces every file with a record that the checkpoints so far have removed. One call runs at a time.
+    ///
+    /// # Errors
+    /// [`Stopped`] if the thread has exited.
+    pub async fn wipe(&self) -> Result<(), Stopped> {
+        let (wipe, wiped) = oneshot::channel();
+        self.inbox.put(|queue| queue.push_back(Job::Wipe(wipe))).await?;
+        wiped.await.map_err(|_| Stopped)
+    }
+
     /// Installs a snapshot and calls `done` when it is durable. If the thread has exited, `done` is dropped.
     pub(super) fn install(&self, group: GroupId, snapshot: Snapshot, done: Box<dyn FnOnce() + Send>) {
         self.installing.fetch_add(1, Ordering::SeqCst);
@@ -155,6 +167,7 @@ impl<S: StateStore + Send + 'static> StateWriter<S> {
                 later: Vec::new(),
                 pieces: Pieces::default(),
                 without_space_since_us: BTreeMap::new(),
+                wipe: None,
             };
             match worker.run(&done) {
                 Ok(()) => Some(worker.state),
@@ -194,6 +207,8 @@ struct Worker<S> {
     pieces: Pieces,
     /// Since when a piece of each group waits for free space.
     without_space_since_us: BTreeMap<GroupId, u64>,
+    /// Is told of the end of the wipe that is under way.
+    wipe: Option<oneshot::Sender<()>>,
 }
 
 impl<S: StateStore> Worker<S> {
@@ -203,6 +218,10 @@ impl<S: StateStore> Worker<S> {
             self.measure();
             // One step comes even if work waits, or a steady load would let the files grow without a bound.
             while self.reclaim(done)? && self.is_idle() {}
+            if let Some(wipe) = self.wipe.take_if(|_| !self.state.is_wiping()) {
+                // Nobody waits if the node is stopping.
+                let _ = wipe.send(());
+            }
             self.measure();
         }
         Ok(())
@@ -231,11 +250,16 @@ impl<S: StateStore> Worker<S> {
             }
             std::thread::sleep(SPACE_RETRY);
         }
+        // A wipe that waits for free space has to try again, also if no job comes.
+        let is_wiping = self.wipe.is_some() && !is_stopping;
+        if is_wiping {
+            self.inbox.0.wait_for(SPACE_RETRY, |queue| !queue.is_empty());
+        }
         let take = |queue: &mut StateQueue| {
             let count = queue.len().min(STATE_ROUND_MAX);
             let round: Vec<_> = queue.drain(..count).collect();
             set(&self.stats.state_waiting, queue.len() as u64);
-            (waits || !round.is_empty()).then_some(round)
+            (waits || is_wiping || !round.is_empty()).then_some(round)
         };
         let taken = self.inbox.0.take(take, VecDeque::is_empty)?;
         self.inbox.0.free(taken.iter().filter(|job| job.takes_room()).count());
@@ -273,6 +297,10 @@ impl<S: StateStore> Worker<S> {
                     checkpointed.insert(checkpoint.group, checkpoint.meta.index);
                     checkpoints += 1;
                     changes += checkpoint.changes.len() as u64;
+                }
+                Job::Wipe(wipe) => {
+                    self.state.begin_wipe()?;
+                    self.wipe = Some(wipe);
                 }
                 Job::Fetch(fetch) => self.fetch(&fetch, done)?,
                 Job::SnapshotIo(group, work) => self.snapshot_io(group, work, done)?,

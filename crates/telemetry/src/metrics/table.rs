@@ -78,6 +78,8 @@ table! {
     "trine_placement_paused" Gauge "boolean" [] "1 if an operator has paused the moves of replicas.";
     "trine_exposed" Gauge "boolean" [] "1 if a port off loopback does not require TLS, unless the node has --insecure.";
     "trine_file_unusable" Gauge "boolean" ["file"] "1 while the node cannot use a changed file and keeps the one before it, by file: certificates, sqs_certificate, access.";
+    "trine_history_dropped_bytes_total" Counter "bytes" ["reason"] "Bytes of the history of jobs that this node has dropped before their time, by reason: limit, disk, overload, damage.";
+    "trine_erasure_waiting_seconds" Gauge "seconds" [] "For how long erased jobs have waited to leave this node's files; 0 if none does.";
     "trine_clock_pauses_total" Counter "pauses" [] "How often this node's wall clock went forward by itself: the machine was paused, or somebody set the clock.";
     "trine_connections" Gauge "connections" ["role"] "Open connections by role: client, peer.";
     "trine_refused_total" Counter "refusals" ["reason"] "Connections and requests refused before they reached a group.";

@@ -4715,7 +4715,8 @@ class SetRetention(NamedTuple):
     every group, because partitions and moved jobs may be in any.
 
     group: The group.
-    queue: Name of the queue; empty for the cluster's default, which needs the permission cluster:change.
+    queue: Name of the queue; empty for the cluster's default, which needs the permission cluster:change. From feature
+        level 7, a name that ends with * stands for all queues that begin with the rest.
     keep_ms: Sets Retention.keep_ms, up to TTL_MS_MAX.
     messages: Sets Retention.messages.
     values: Sets Retention.values.
@@ -4740,16 +4741,18 @@ class RetentionSet(NamedTuple):
 
 
 class EraseHistory(NamedTuple):
-    """Erases the history of one job, or that of a queue in one group.
+    """Erases what one group has of a job or of a queue, apart from results. It is a step of EraseJobs.
 
     queue: Name of the queue. Without an id, this includes its partitions.
     id: The job; nil for all that were sent so far.
     group: The group, if there is no id.
+    is_prefix: queue is the start of the names, and may be empty. Needs feature level 7, and no id.
     """
 
     queue: str
     id: int | None
     group: int = 0
+    is_prefix: bool = False
 
     def answer(self, raw: object) -> HistoryErased:
         """Reads the answer to this command."""
@@ -4773,6 +4776,8 @@ class AttemptReport(NamedTuple):
     result: Its result, at most RECORDED_BYTES_MAX bytes.
     duration_ms: How long it has run, in milliseconds.
     ago_ms: Milliseconds between its end and this request.
+    log: The last lines that the attempt has logged, at most RECORDED_BYTES_MAX bytes. A queue keeps them only if it
+        keeps values. Needs feature level 7.
     """
 
     receipt: Receipt
@@ -4783,6 +4788,7 @@ class AttemptReport(NamedTuple):
     result: str = ""
     duration_ms: int = 0
     ago_ms: int = 0
+    log: str = ""
 
 
 class ReportAttempts(NamedTuple):
@@ -4915,7 +4921,10 @@ class JobFilter(NamedTuple):
     schedule: The schedule that has sent them.
     since_ms: They were sent at this time or later, in milliseconds since 1970.
     until_ms: They were sent before this time.
-    lineage: Their parent. Needs feature level 7.
+    lineage: Their parent. This and the following criteria need feature level 7.
+    ended_since_ms: They have ended at this time or later.
+    ended_until_ms: They have ended before this time.
+    tenant: Their tenant.
     """
 
     queue: str = ""
@@ -4928,6 +4937,9 @@ class JobFilter(NamedTuple):
     since_ms: int = 0
     until_ms: int = 0
     lineage: Lineage | None = None
+    ended_since_ms: int = 0
+    ended_until_ms: int = 0
+    tenant: str = ""
 
 
 class SearchJobs(NamedTuple):
@@ -4940,7 +4952,7 @@ class SearchJobs(NamedTuple):
     count_max: Maximum number of jobs, 1 to JOBS_FOUND_MAX; 0 means that limit.
     """
 
-    filter: JobFilter = JobFilter("", (), "", "", "", "", "", 0, 0, None)
+    filter: JobFilter = JobFilter("", (), "", "", "", "", "", 0, 0, None, 0, 0, "")
     after: str = ""
     count_max: int = 0
 
@@ -4960,6 +4972,7 @@ class AttemptRecord(NamedTuple):
         has left the job.
     error: The reason of its failure.
     traceback: The traceback of that failure.
+    log: The last lines that it has logged, if its worker has reported them.
     """
 
     worker: str
@@ -4968,6 +4981,7 @@ class AttemptRecord(NamedTuple):
     outcome: str
     error: str
     traceback: str
+    log: str = ""
 
 
 class StepRecord(NamedTuple):
@@ -5025,8 +5039,8 @@ class JobRecord(NamedTuple):
     given_up: It is dead, and its caller has gone on without it. A retry would do work that the caller may have
         compensated.
     recorded: Whether the history has it. Otherwise this is only what its queue knows.
-    withheld: The parts that the client may not read: arguments (with the task and the values of steps), result and
-        tracebacks.
+    withheld: The parts that the client may not read: arguments (with the task, the values of steps and the logs),
+        result and tracebacks.
     earlier_steps: The number of its steps before steps, which has at most STEPS_SHOWN_MAX.
     """
 
@@ -5060,18 +5074,33 @@ class JobRecord(NamedTuple):
     earlier_steps: int | None = None
 
 
+class Unsearched(NamedTuple):
+    """The places in which a search may have missed a match.
+
+    jobs: Jobs that meet all criteria but the text, and whose arguments the history lacks in whole or in part. A page
+        counts up to 1,000 in each group.
+    groups: Groups that have not answered, in which the named queue may once have had partitions.
+    """
+
+    jobs: int
+    groups: int
+
+
 class JobsFound(NamedTuple):
     """Answer to SearchJobs.
 
-    jobs: The jobs, without their results, attempts, steps and children, and with only the start of their arguments.
+    jobs: The jobs, without their results, steps and children. They have only the start of their arguments, and only
+        their last attempt, without its traceback and its log.
     next: Where to go on; empty at the end.
     complete_since_ms: The history is complete for the jobs that were sent from this time on, in milliseconds since
         1970.
+    unsearched: What this page and those before it could not search; nil if there is nothing.
     """
 
     jobs: Sequence[JobRecord]
     next: str
     complete_since_ms: int
+    unsearched: Unsearched | None = None
 
 
 class ShowJobRecord(NamedTuple):
@@ -5680,6 +5709,113 @@ class ChildrenShown(NamedTuple):
     stops: int
     uncounted: Sequence[JobPlace]
     is_cut: bool
+
+
+class EraseJobs(NamedTuple):
+    """Erases finished jobs: their history, their streams and their results. No answer has them afterwards, and each
+    node then removes their bytes from its files. Repeat it if it fails.
+
+    queue: Name of the queue. Without an id, this includes its partitions, and a name that ends with * stands for all
+        queues that begin with the rest. That needs feature level 7.
+    id: The job, in each queue that it has moved through; nil for all that were sent so far.
+    after: next of the answer before; empty at first.
+    """
+
+    queue: str
+    id: int | None = None
+    after: str = ""
+
+    def answer(self, raw: object) -> JobsErased:
+        """Reads the answer to this command."""
+        answer: JobsErased = READERS[JobsErased](raw)
+        return answer
+
+
+class JobsErased(NamedTuple):
+    """Answer to EraseJobs.
+
+    jobs: For an id: the job under each id that it had in the history.
+    queues: The first queues and partitions that had records, by name.
+    records: The number of records. In a large history, this counts only as many as a search reads for one page.
+    is_estimate: Whether there were more records or queues than this answer says.
+    results: The number of results that this request has deleted.
+    next: Where to go on; empty at the end. Until then, only results are deleted.
+    """
+
+    jobs: Sequence[JobPlace]
+    queues: Sequence[str]
+    records: int
+    is_estimate: bool
+    results: int
+    next: str
+
+
+class RerunJob(NamedTuple):
+    """Sends a finished job once more: its body, its own headers, its keys, tenant, priority and limits of attempts. The
+    new job has no delay, time to live, trace or parent.
+
+    queue: Name of the queue or partition.
+    id: The job's id.
+    dedup_id: The new job's EnqueueOptions.dedup_id, with which the request can be repeated. If it is empty, the request
+        only checks whether the job could be sent.
+    """
+
+    queue: str
+    id: int
+    dedup_id: str = ""
+
+    def answer(self, raw: object) -> JobRerun:
+        """Reads the answer to this command."""
+        answer: JobRerun = READERS[JobRerun](raw)
+        return answer
+
+
+class JobRerun(NamedTuple):
+    """Answer to RerunJob.
+
+    job: The new job; nil if the request has only checked.
+    duplicate: That job was there before, with the same deduplication id or unique key.
+    origin: Where the finished job was first sent. Its records in several queues all name the same place.
+    given_up: Its caller has gone on without it, or was cancelled, and may have compensated it.
+    """
+
+    job: JobPlace | None
+    duplicate: bool
+    origin: JobPlace
+    given_up: bool
+
+
+class ListRetentions(NamedTuple):
+    """Lists the retentions that somebody has set, for the queues that the client may look at."""
+
+    def answer(self, raw: object) -> Retentions:
+        """Reads the answer to this command."""
+        answer: Retentions = READERS[Retentions](raw)
+        return answer
+
+
+class RetentionLine(NamedTuple):
+    """The settings under one name, as in SetRetention.
+
+    queue: A queue, a prefix with *, or empty for the cluster's default.
+    keep_ms: Retention.keep_ms, if it is set here.
+    messages: Retention.messages, if it is set here.
+    values: Retention.values, if it is set here.
+    """
+
+    queue: str
+    keep_ms: int | None
+    messages: bool | None
+    values: bool | None
+
+
+class Retentions(NamedTuple):
+    """Answer to ListRetentions.
+
+    retentions: Ordered by name.
+    """
+
+    retentions: Sequence[RetentionLine]
 
 
 class Acquire(NamedTuple):
@@ -7405,9 +7541,9 @@ READERS[Feed] = struct(Feed, text, text, integer, text)
 READERS[Feeds] = struct(Feeds, listed(READERS[Feed]), boolean)
 READERS[SetRetention] = struct(SetRetention, integer, text, optional(integer), optional(boolean), optional(boolean), boolean)
 READERS[RetentionSet] = struct(RetentionSet)
-READERS[EraseHistory] = struct(EraseHistory, text, optional(integer), integer)
+READERS[EraseHistory] = struct(EraseHistory, text, optional(integer), integer, boolean)
 READERS[HistoryErased] = struct(HistoryErased)
-READERS[AttemptReport] = struct(AttemptReport, READERS[Receipt], text, text, text, text, text, integer, integer)
+READERS[AttemptReport] = struct(AttemptReport, READERS[Receipt], text, text, text, text, text, integer, integer, text)
 READERS[ReportAttempts] = struct(ReportAttempts, text, listed(READERS[AttemptReport]))
 READERS[AttemptsReported] = struct(AttemptsReported)
 READERS[ShowRetention] = struct(ShowRetention, integer, text)
@@ -7416,12 +7552,13 @@ READERS[ShowTasks] = struct(ShowTasks, text)
 READERS[TaskSample] = struct(TaskSample, integer, integer, integer, integer, integer, integer, integer)
 READERS[TaskTraffic] = struct(TaskTraffic, text, boolean, integer, listed(READERS[TaskSample]), listed(READERS[AttemptReport]))
 READERS[TasksShown] = struct(TasksShown, integer, integer, listed(READERS[TaskTraffic]))
-READERS[JobFilter] = struct(JobFilter, text, listed(integer), text, text, text, text, text, integer, integer, optional(case))
+READERS[JobFilter] = struct(JobFilter, text, listed(integer), text, text, text, text, text, integer, integer, optional(case), integer, integer, text)
 READERS[SearchJobs] = struct(SearchJobs, READERS[JobFilter], text, integer)
-READERS[AttemptRecord] = struct(AttemptRecord, text, integer, integer, text, text, text)
+READERS[AttemptRecord] = struct(AttemptRecord, text, integer, integer, text, text, text, text)
 READERS[StepRecord] = struct(StepRecord, text, case, case, text, integer, integer, integer, optional(READERS[JobPlace]))
 READERS[JobRecord] = struct(JobRecord, text, integer, text, text, text, text, text, text, text, text, text, text, text, text, text, integer, integer, integer, listed(READERS[AttemptRecord]), listed(READERS[StepRecord]), optional(READERS[JobPlace]), listed(READERS[JobPlace]), listed(READERS[JobPlace]), optional(READERS[JobPlace]), boolean, boolean, listed(text), optional(integer))
-READERS[JobsFound] = struct(JobsFound, listed(READERS[JobRecord]), text, integer)
+READERS[Unsearched] = struct(Unsearched, integer, integer)
+READERS[JobsFound] = struct(JobsFound, listed(READERS[JobRecord]), text, integer, optional(READERS[Unsearched]))
 READERS[ShowJobRecord] = struct(ShowJobRecord, text, integer)
 READERS[JobRecordShown] = struct(JobRecordShown, optional(READERS[JobRecord]), integer)
 READERS[RunningJob] = struct(RunningJob, text, integer, text, integer)
@@ -7457,6 +7594,13 @@ READERS[ItemsFinished] = struct(ItemsFinished, listed(READERS[RefusedMessages]))
 READERS[ShowChildren] = struct(ShowChildren, text, listed(integer), boolean, boolean, boolean)
 READERS[Child] = struct(Child, text, integer, text, optional(integer), case, text, integer, READERS[JoinLine], boolean, boolean, boolean)
 READERS[ChildrenShown] = struct(ChildrenShown, listed(READERS[Child]), listed(READERS[Child]), integer, listed(READERS[JobPlace]), boolean)
+READERS[EraseJobs] = struct(EraseJobs, text, optional(integer), text)
+READERS[JobsErased] = struct(JobsErased, listed(READERS[JobPlace]), listed(text), integer, boolean, integer, text)
+READERS[RerunJob] = struct(RerunJob, text, integer, text)
+READERS[JobRerun] = struct(JobRerun, optional(READERS[JobPlace]), boolean, READERS[JobPlace], boolean)
+READERS[ListRetentions] = struct(ListRetentions)
+READERS[RetentionLine] = struct(RetentionLine, text, optional(integer), optional(boolean), optional(boolean))
+READERS[Retentions] = struct(Retentions, listed(READERS[RetentionLine]))
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -7673,6 +7817,9 @@ COMMANDS: dict[type, Command] = {
     OpenMap: Command(0x0278, "OpenMap", "queue", "Freely"),
     FinishItems: Command(0x0279, "FinishItems", "queue", "InSession"),
     ShowChildren: Command(0x027a, "ShowChildren", "queue", "Freely"),
+    EraseJobs: Command(0x027b, "EraseJobs", "queue", "Freely"),
+    RerunJob: Command(0x027c, "RerunJob", "queue", "Freely"),
+    ListRetentions: Command(0x027d, "ListRetentions", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

@@ -29,6 +29,7 @@ use crate::clock::{self, ms};
 use crate::events::Emitter;
 use crate::failure::{Fault, Outcome};
 use crate::job::Attempt;
+use crate::job_log::Tail;
 
 /// How long a handler has after it is told to stop, before it is dropped.
 pub(super) const CLEAN_UP_TIME: Duration = Duration::from_secs(5);
@@ -60,6 +61,8 @@ struct Work<'a> {
     stuck: Option<JoinHandle<Outcome>>,
     /// Set once a handler that has emitted events has its outcome.
     emitter: Option<Arc<Emitter>>,
+    /// What the handler has logged, if the history is to get it.
+    log: String,
 }
 
 /// Runs one job and reports on it. `queue` may be a partition.
@@ -82,6 +85,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         admission: Admission::new(asked.holds_back),
         stuck: None,
         emitter: None,
+        log: String::new(),
     };
 
     let confirmed = lease.confirm().await;
@@ -227,6 +231,7 @@ impl Work<'_> {
         let outcome = self.run_handler(handler, &attempt, body, loss).await;
         attempt.cache_steps(&outcome);
         self.emitter = attempt.emitter.get().cloned();
+        self.log = attempt.log.as_ref().map(Tail::text).unwrap_or_default();
         outcome
     }
 
@@ -250,6 +255,7 @@ impl Work<'_> {
             emitter: Default::default(),
             saves: Default::default(),
             has_read_progress: Default::default(),
+            log: handler.task.logs.unwrap_or(service.logs).then(Tail::default),
             panic_location: Default::default(),
         })
     }
@@ -323,7 +329,16 @@ impl Work<'_> {
         }
     }
 
+    /// The log goes together with the outcome, so that both can share a sync. A job does not depend on it.
     async fn report(&self, outcome: Outcome, slot: Option<Slots>) {
+        if self.log.is_empty() {
+            return self.report_outcome(outcome, slot).await;
+        }
+        let log = operations::report_log(&self.intake.service.client, self.receipt, &self.log);
+        let (_, ()) = Box::pin(futures_util::future::join(log, self.report_outcome(outcome, slot))).await;
+    }
+
+    async fn report_outcome(&self, outcome: Outcome, slot: Option<Slots>) {
         match (&outcome, slot) {
             (Outcome::Done(None), Some(slot)) => {
                 if !self.intake.acknowledge(self.receipt.clone(), slot).await {

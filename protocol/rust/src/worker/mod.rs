@@ -81,6 +81,7 @@ pub struct Worker {
     concurrency: usize,
     queue_concurrency: BTreeMap<String, usize>,
     grace: Option<Duration>,
+    logs: bool,
 }
 
 impl Worker {
@@ -92,6 +93,7 @@ impl Worker {
             concurrency: CONCURRENCY_DEFAULT,
             queue_concurrency: BTreeMap::new(),
             grace: None,
+            logs: false,
         }
     }
 
@@ -115,6 +117,12 @@ impl Worker {
     /// Sets the most jobs at a time of one queue.
     pub fn queue_concurrency(mut self, queue: impl Into<String>, jobs: usize) -> Self {
         self.queue_concurrency.insert(queue.into(), jobs);
+        self
+    }
+
+    /// Sets [`Task::logs`] for the tasks that do not say. It is off by default, because logs may hold secrets.
+    pub fn logs(mut self, is_on: bool) -> Self {
+        self.logs = is_on;
         self
     }
 

@@ -56,6 +56,8 @@ pub(super) struct Service {
     pub(super) elections: Arc<Elections>,
     pub(super) permissions: Permissions,
     pub(super) presence: Presence,
+    /// [`Worker::logs`].
+    pub(super) logs: bool,
     error: Mutex<Option<Error>>,
 }
 
@@ -137,6 +139,7 @@ pub(super) async fn serve(
         grace_over: CancellationToken::new(),
         work: TaskTracker::new(),
         stuck: AtomicUsize::new(0),
+        logs: worker.logs,
         declines: DeclineLog::default(),
         presence: Presence::new(queues.keys().map(|queue| (queue.clone(), concurrency_of(queue))).collect()),
         error: Mutex::new(None),

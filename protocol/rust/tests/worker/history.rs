@@ -5,7 +5,7 @@ use std::time::Duration;
 use trine_testkit::wait::{self, PATIENCE};
 use trine_worker::protocol::operations::ask;
 use trine_worker::protocol::queue::{JobFilter, ListWorkers, SearchJobs, ShowJobRecord};
-use trine_worker::{BackOff, Failure, Job, Task};
+use trine_worker::{BackOff, Failure, Job, JobLog, Task};
 
 use crate::{HOUR, Node, Running};
 
@@ -48,4 +48,38 @@ async fn an_order_number_leads_to_a_workflow_its_failure_and_its_refund() {
     wait::until("two workers", PATIENCE, async || has_workers(2).await).await;
     orders.drain().await;
     wait::until("one worker", PATIENCE, async || has_workers(1).await).await;
+}
+
+#[tokio::test]
+async fn each_attempt_has_the_end_of_its_own_log_if_its_task_or_worker_asks() {
+    const QUIET: Task<u32, String> = Task::new("quiet").queue("orders").keep(HOUR).logs(false);
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(|| JobLog).finish();
+    let _installed = tracing::subscriber::set_default(subscriber);
+    let chatty = async |order: u32, job: Job| {
+        for _ in 0..200 {
+            tracing::info!("é order {order} in attempt {}", job.attempt());
+            tokio::task::yield_now().await;
+        }
+        if job.attempt() == 1 && order != 3 { Err("the bank is away".into()) } else { Ok(String::new()) }
+    };
+    let node = Node::start().await;
+    let mut jobs = Vec::new();
+    for (order, task) in [(1, &ORDER), (2, &ORDER), (3, &QUIET)] {
+        jobs.push(task.send(&node.client, &order).await.unwrap());
+    }
+    let worker = Running::start(node.worker().logs(true).handle(&ORDER, chatty).handle(&QUIET, chatty));
+    for job in &jobs {
+        node.result(&ORDER, job).await;
+    }
+    worker.drain().await;
+
+    for (order, sent) in (1..).zip(jobs) {
+        let record = ask(&node.client, ShowJobRecord::new("orders", sent.job.id)).await.unwrap().job.unwrap();
+        assert_eq!(record.attempts.len(), if order == 3 { 1 } else { 2 });
+        for (number, attempt) in (1..).zip(record.attempts) {
+            let own_line = format!("é order {order} in attempt {number}");
+            assert!(attempt.log.lines().skip(1).all(|line| line.ends_with(&own_line)), "{}", attempt.log);
+            assert_eq!(attempt.log.len().div_ceil(1_024), if order == 3 { 0 } else { 8 });
+        }
+    }
 }

@@ -89,6 +89,9 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         values: Some(false)
     });
     let unrecorded = with!(SearchMessages { queue: "mail".into(), recorded_since_ms: Some(AT_MS) });
+    let ended = with!(JobFilter { ended_since_ms: AT_MS, ended_until_ms: AT_MS + 9, tenant: "acme".into() });
+    let logged = with!(AttemptReport { receipt: Receipt { id: 41, token: 45 }, log: "charged 17".into() });
+    let rerun = with!(RerunJob { queue: "mail".into(), id: 41, dedup_id: "rerun:5f3a".into() });
     vec![
         ("set retention", set.into()),
         ("show retention", ShowRetention::new(2, "mail").into()),
@@ -101,6 +104,12 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("show job record", ShowJobRecord::new("mail", 41).into()),
         ("announce worker", with!(AnnounceWorker { worker: worker() }).into()),
         ("list workers", with!(ListWorkers { queue: "mail".into() }).into()),
+        ("erase history under a prefix", with!(EraseHistory { queue: "shop.".into(), is_prefix: true }).into()),
+        ("report attempts: a log", ReportAttempts::new("mail", vec![logged]).into()),
+        ("search jobs: by end and tenant", SearchJobs::new(ended, 20).into()),
+        ("erase jobs", EraseJobs::new("mail", Some(41)).into()),
+        ("rerun job", rerun.into()),
+        ("list retentions", ListRetentions::default().into()),
     ]
 }
 
@@ -112,6 +121,13 @@ answers! {
     let shown = with!(JobRecordShown { job: Some(record().into()), complete_since_ms: AT_MS });
     let listed = with!(ListedWorker { worker: worker(), identity: "shop".into(), silent_ms: 700 });
     let given_up = with!(JobBrief { state: JobState::Dead, given_up: true });
+    let place = |id| JobPlace { queue: "mail".into(), id };
+    let erased = with!(JobsErased { jobs: vec![place(41)], queues: vec!["mail".into()], records: 1, results: 2 });
+    let rerun = with!(JobRerun { job: Some(place(50)), origin: place(41), given_up: true });
+    let line = with!(RetentionLine { queue: "shop.*".into(), keep_ms: Some(60_000), values: Some(false) });
+    let attempts = vec![with!(AttemptRecord { outcome: "done".into(), log: "charged 17".into() })];
+    let unsearched = Some(with!(Unsearched { jobs: 2, groups: 1 }));
+    let in_part = with!(JobsFound { jobs: vec![with!(JobRecord { attempts: attempts })], unsearched: unsearched });
     [
         ("answer to set retention", Response::SetRetention(RetentionSet::default())),
         ("answer to show retention", Response::ShowRetention(retention)),
@@ -123,5 +139,9 @@ answers! {
         ("answer to announce worker", Response::AnnounceWorker(WorkerAnnounced::default())),
         ("answer to list workers", Response::ListWorkers(with!(Workers { workers: vec![listed] }))),
         ("answer to show jobs: given up", Response::ShowJobs(JobsShown::new(vec![given_up]))),
+        ("answer to search jobs: in part", Response::SearchJobs(in_part)),
+        ("answer to erase jobs", Response::EraseJobs(erased)),
+        ("answer to rerun job", Response::RerunJob(rerun)),
+        ("answer to list retentions", Response::ListRetentions(with!(Retentions { retentions: vec![line] }))),
     ]
 }

@@ -37,7 +37,7 @@ use trine_raft::{self as raft, Raft};
 use trine_replica::effect::{Checkpoint, Effects, Fetch, Input, SnapshotIo, Write};
 use trine_replica::placement::GroupReport;
 use trine_replica::redis::{MainMemory, RedisReport};
-use trine_replica::{Replica, Roster};
+use trine_replica::{Replica, Roster, WipeStatus};
 use trine_runtime::clock;
 use trine_settings::QueueMetricsArgs;
 use trine_telemetry::metrics;
@@ -117,6 +117,7 @@ impl Replicated for Replica {
             report: self.group_report(),
             is_cut_off: self.is_cut_off(),
             advances: self.advances(),
+            wipe: self.wipe_status(),
             ..GroupHealth::of(self.status(now))
         }
     }
@@ -179,6 +180,8 @@ pub(crate) struct GroupHealth {
     pub(crate) is_cut_off: bool,
     /// [`Replica::advances`].
     pub(crate) advances: u64,
+    /// [`Replica::wipe_status`].
+    pub(crate) wipe: WipeStatus,
     /// How full the tables were at the last measurement.
     pub(crate) usage: Arc<[Usage]>,
     /// The queues with metrics of their own at the last measurement, if this node led then.
@@ -205,6 +208,7 @@ impl GroupHealth {
             report: None,
             is_cut_off: false,
             advances: 0,
+            wipe: WipeStatus::default(),
             usage: Arc::default(),
             queues: Arc::default(),
             counts: GroupCounts::default(),

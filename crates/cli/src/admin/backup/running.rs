@@ -43,6 +43,8 @@ const ROUNDS_MAX: u32 = 20;
 const PASSES_MAX: u32 = 5;
 /// Rounds without a leader after which a stale state is accepted. An election takes far less.
 const LEADERLESS_ROUNDS: u32 = 10;
+/// How often a node may answer that it is still removing erased jobs. It waits for a second each time.
+const ERASURE_WAITS_MAX: u32 = 600;
 /// Keys that are read at once, so that their owners write them back.
 const READS_MAX: usize = 64;
 
@@ -231,9 +233,14 @@ impl Copying<'_> {
     async fn attempt(&mut self, node: &Client, group: u32, leads: bool, is_stale: bool) -> Result<Copied, Broken> {
         let request: Request =
             if leads && !is_stale { Backup { group }.into() } else { BackupReplica { group, stale: is_stale }.into() };
-        let begun = match within(self.nodes.deadline, node.call(request)).await? {
-            Response::Backup(begun) | Response::BackupReplica(begun) => begun,
-            other => return Err(mismatch(&other).into()),
+        let mut waits = 0..ERASURE_WAITS_MAX;
+        let begun = loop {
+            match within(self.nodes.deadline, node.call(request.clone())).await {
+                Ok(Response::Backup(begun) | Response::BackupReplica(begun)) => break begun,
+                Ok(other) => return Err(mismatch(&other).into()),
+                Err(error) if error.code == ErrorCode::StillWaiting && waits.next().is_some() => {}
+                Err(error) => return Err(error.into()),
+            }
         };
         let unreadable = |what: String| Error::new(ErrorCode::Internal, what);
         let (mut pairs, mut survey) = (Pairs::default(), Survey::default());

@@ -52,7 +52,8 @@ impl<'a> Restore<'a> {
         mut begin: impl FnMut(&D, &Claim, &Bootstrap) -> Result<Restoring, StorageError>,
     ) -> Result<(), Failure> {
         let roster = Roster { history: self.successor.history.clone(), ..roster.clone() };
-        let bootstrap = Bootstrap::restored(roster, clock::wall_ms());
+        let mut bootstrap = Bootstrap::restored(roster, clock::wall_ms());
+        bootstrap.roster.raised.iter_mut().for_each(|raised| raised.founded_at = self.successor.founded_at);
         let (cluster, groups) = (Some(self.successor.cluster_id), self.checked.backup.header.groups);
         for together in nodes.chunks(NODES_AT_ONCE_MAX) {
             let mut begun = Vec::new();

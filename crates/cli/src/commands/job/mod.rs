@@ -7,13 +7,17 @@
 //!   already, and the command has to be repeated.
 
 mod record;
+mod rerun;
 pub(super) mod search;
 
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{ArgGroup, Args, Subcommand};
 use trine_http::v1::objects;
 use trine_protocol::operations::{self, ask};
-use trine_protocol::queue::{JobPlace, ListWorkers, ListedWorker, SetRetention, ShowRetention};
+use trine_protocol::queue::{
+    EraseJobs, JobsErased, ListRetentions, ListWorkers, ListedWorker, RetentionLine, SetRetention, ShowRetention,
+};
+use trine_protocol::words::counted;
 use trine_text::duration;
 
 use super::queue::history::or_dash;
@@ -39,6 +43,8 @@ pub(super) enum JobCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Sends a finished job once more, or all that a search finds.
+    Rerun(Box<rerun::RerunArgs>),
     /// Lists the worker processes with their queues, versions and running jobs.
     Workers {
         /// Only the workers of this queue.
@@ -49,10 +55,10 @@ pub(super) enum JobCommand {
     },
     /// Shows or changes what the history keeps, for one queue or for all without a setting of their own.
     Retention(RetentionArgs),
-    /// Erases the history of a finished job or of a queue, on all nodes.
+    /// Erases finished jobs with their results and streams, on all nodes; exit code 3 if there were none.
     #[command(group(ArgGroup::new("jobs").required(true).args(["id", "all"])))]
     Erase {
-        /// Name of the queue.
+        /// Name of the queue. With --all, 'shop.*' stands for all queues that begin with `shop.`.
         queue: String,
         /// The job's id, such as 21, or 21#1 in a partition.
         #[arg(value_parser = id)]
@@ -67,7 +73,7 @@ pub(super) enum JobCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct RetentionArgs {
-    /// Name of the queue; by default all.
+    /// Name of the queue, or a prefix such as 'shop.*'; by default all.
     #[arg(value_parser = NonEmpty::new())]
     queue: Option<String>,
     /// How long a job is kept after it has left its queue. 0s turns the history off, and deletes it.
@@ -76,12 +82,15 @@ pub(super) struct RetentionArgs {
     /// Whether plain messages are kept too, and not only the jobs of tasks.
     #[arg(long, value_name = "SWITCH", value_parser = one_of(&SWITCH))]
     messages: Option<bool>,
-    /// Whether the arguments and results of later jobs are kept.
+    /// Whether the arguments, results and logs of later jobs are kept.
     #[arg(long, value_name = "SWITCH", value_parser = one_of(&SWITCH))]
     values: Option<bool>,
     /// Remove the earlier settings.
     #[arg(long)]
     reset: bool,
+    /// List the settings of all queues and prefixes.
+    #[arg(long, conflicts_with_all = ["queue", "keep", "messages", "values", "reset"])]
+    list: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -93,29 +102,59 @@ impl JobCommand {
             Self::Show { queue, id, client } => record::show(id.place(&queue), &client).await,
             Self::Workers { queue, client } => workers(queue.unwrap_or_default(), &client).await,
             Self::Retention(args) => args.run().await,
-            Self::Erase { queue, id: Some(id), client, .. } => erase_job(id.place(&queue), &client).await,
-            Self::Erase { queue, client, .. } => {
-                let connected = client.connect().await?;
-                operations::erase_queue(&connected, connected.ring().groups(), &queue).await?;
-                client.answer(format!("erased the history of queue '{queue}'"), &objects::erased(&Vec::new()))
-            }
+            Self::Rerun(args) => args.run().await,
+            Self::Erase { queue, id, client, .. } => erase(&queue, id, &client).await,
         }
     }
 }
 
-async fn erase_job(job: JobPlace, client: &ClientArgs) -> Result<Exit, Failure> {
-    let erased = operations::erase_job(&client.connect().await?, job.clone()).await?;
-    if erased.is_empty() {
-        return Err(Failure::new(
-            Exit::Nothing,
-            format!("{} has no history; any stream that it had is erased", record::places(&[job])),
+async fn erase(queue: &str, id: Option<Id>, client: &ClientArgs) -> Result<Exit, Failure> {
+    let job = id.map(|id| id.place(queue));
+    let request =
+        job.as_ref().map_or_else(|| EraseJobs::new(queue, None), |job| EraseJobs::new(&job.queue, Some(job.id)));
+    let erased = operations::erase_jobs(&client.connect().await?, request).await?;
+    let JobsErased { jobs, queues, records, is_estimate, results, .. } = &erased;
+    let named = if job.is_some() { record::places(job.as_slice()) } else { format!("'{queue}'") };
+    if *records == 0 && *results == 0 && !is_estimate {
+        let line = format!("{named} has no history and no result; any stream that it had is erased");
+        return Err(Failure::new(Exit::Nothing, line));
+    }
+    let mut removed = Vec::new();
+    if !jobs.is_empty() {
+        removed.push(format!("the history of {}", record::places(jobs)));
+    } else if *records > 0 || *is_estimate {
+        let (least, more) = if *is_estimate { ("at least ", " and perhaps others") } else { ("", "") };
+        removed.push(format!(
+            "the history of {least}{} in '{}'{more}",
+            counted(*records, "job", "jobs"),
+            queues.join("', '")
         ));
     }
-    client.answer(format!("erased the history of {}", record::places(&erased)), &objects::erased(&erased))
+    removed.extend((*results > 0).then(|| counted(*results, "result", "results")));
+    client.answer(format!("erased {}", removed.join(", and ")), &objects::erased(&erased))
+}
+
+async fn list_retentions(client: &ClientArgs) -> Result<Exit, Failure> {
+    let listed = ask(&client.connect().await?, ListRetentions::default()).await?;
+    let switch = |is_on: Option<bool>| is_on.map_or("-", |is_on| if is_on { "on" } else { "off" }).to_owned();
+    let row = |RetentionLine { queue, keep_ms, messages, values, .. }: &RetentionLine| {
+        let name = if queue.is_empty() { "(default)" } else { queue };
+        [
+            name.to_owned(),
+            or_dash(&keep_ms.map(duration::text_of).unwrap_or_default()),
+            switch(*messages),
+            switch(*values),
+        ]
+    };
+    let table = layout::headed(["QUEUE", "KEEP", "MESSAGES", "VALUES"], listed.retentions.iter().map(row));
+    client.answer_lines(table.trim_end(), &objects::retentions(&listed))
 }
 
 impl RetentionArgs {
     async fn run(self) -> Result<Exit, Failure> {
+        if self.list {
+            return list_retentions(&self.client).await;
+        }
         let connected = self.client.connect().await?;
         let mut set = SetRetention::default();
         set.keep_ms = self.keep;

@@ -32,8 +32,10 @@ pub(super) async fn show(place: JobPlace, client: &ClientArgs) -> Result<Exit, F
     }
     sections.extend(job.earlier_steps.map(|count| format!("earlier steps that are left out: {count}\n")));
     if let Some(failed) = job.attempts.iter().rfind(|attempt| !attempt.traceback.is_empty()) {
-        let lines = Vec::from_iter(failed.traceback.lines().map(escaped));
-        sections.push(format!("the last traceback:\n  {}\n", lines.join("\n  ")));
+        sections.push(indented("the last traceback", &failed.traceback));
+    }
+    for (number, attempt) in (1..).zip(&job.attempts).filter(|(_, attempt)| !attempt.log.is_empty()) {
+        sections.push(indented(&format!("the log of the attempt in row {number}"), &attempt.log));
     }
     if !job.recorded || job.sent_ms < shown.complete_since_ms {
         sections.push(if job.recorded {
@@ -43,6 +45,10 @@ pub(super) async fn show(place: JobPlace, client: &ClientArgs) -> Result<Exit, F
         });
     }
     client.answer_lines(sections.join("\n").trim_end(), &objects::job_record(&shown))
+}
+
+fn indented(heading: &str, text: &str) -> String {
+    format!("{heading}:\n  {}\n", Vec::from_iter(text.lines().map(escaped)).join("\n  "))
 }
 
 pub(super) fn places(jobs: &[JobPlace]) -> String {

@@ -5,7 +5,8 @@ use clap::builder::{NonEmptyStringValueParser as NonEmpty, PossibleValuesParser}
 use trine_http::v1::objects;
 use trine_protocol::limits::JOBS_FOUND_MAX;
 use trine_protocol::operations::ask;
-use trine_protocol::queue::{JobFilter, JobRecord, Lineage, SearchJobs};
+use trine_protocol::queue::{JobFilter, JobRecord, Lineage, SearchJobs, Unsearched};
+use trine_protocol::words::counted;
 use trine_runtime::clock;
 use trine_text::duration;
 
@@ -13,11 +14,9 @@ use crate::commands::queue::history::{ago, or_dash};
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, layout, print_error};
 
+// What a search selects by, beside its text.
 #[derive(Debug, Args)]
-pub(in crate::commands) struct SearchArgs {
-    /// A text in the arguments, errors or keys, in any case.
-    #[arg(value_parser = NonEmpty::new())]
-    text: Option<String>,
+pub(super) struct Criteria {
     /// Only jobs of this queue.
     #[arg(long, value_parser = NonEmpty::new())]
     queue: Option<String>,
@@ -45,6 +44,24 @@ pub(in crate::commands) struct SearchArgs {
     /// Only jobs that were sent at least so long ago.
     #[arg(long, value_name = "TIME", value_parser = duration::milliseconds)]
     until: Option<u64>,
+    /// Only jobs that have ended at most so long ago.
+    #[arg(long, value_name = "TIME", value_parser = duration::milliseconds)]
+    ended_since: Option<u64>,
+    /// Only jobs that have ended at least so long ago.
+    #[arg(long, value_name = "TIME", value_parser = duration::milliseconds)]
+    ended_until: Option<u64>,
+    /// Only jobs of this tenant.
+    #[arg(long, value_parser = NonEmpty::new())]
+    tenant: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::commands) struct SearchArgs {
+    /// A text in the arguments, errors or keys, in any case.
+    #[arg(value_parser = NonEmpty::new())]
+    text: Option<String>,
+    #[command(flatten)]
+    criteria: Criteria,
     /// Most jobs to show.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_FOUND_MAX)))]
     count: u32,
@@ -58,18 +75,24 @@ pub(in crate::commands) struct SearchArgs {
     client: ClientArgs,
 }
 
-impl SearchArgs {
-    pub(super) async fn run(self) -> Result<Exit, Failure> {
+impl Criteria {
+    pub(super) fn filter(self, text: Option<String>) -> JobFilter {
         let mut filter = JobFilter::default();
-        let texts = [self.text, self.queue, self.unique, self.task, self.state, self.schedule];
-        [filter.text, filter.queue, filter.unique, filter.task, filter.state, filter.schedule] =
+        let texts = [text, self.queue, self.unique, self.task, self.state, self.schedule, self.tenant];
+        [filter.text, filter.queue, filter.unique, filter.task, filter.state, filter.schedule, filter.tenant] =
             texts.map(Option::unwrap_or_default);
         filter.ids = self.ids;
         filter.lineage = self.roots.then_some(Lineage::Roots);
         let date = |ago_ms: u64| clock::wall_ms().saturating_sub(ago_ms).max(1);
-        filter.since_ms = self.since.map_or(0, date);
-        filter.until_ms = self.until.map_or(0, date);
-        let mut search = SearchJobs::new(filter, self.count);
+        [filter.since_ms, filter.until_ms, filter.ended_since_ms, filter.ended_until_ms] =
+            [self.since, self.until, self.ended_since, self.ended_until].map(|ago_ms| ago_ms.map_or(0, date));
+        filter
+    }
+}
+
+impl SearchArgs {
+    pub(super) async fn run(self) -> Result<Exit, Failure> {
+        let mut search = SearchJobs::new(self.criteria.filter(self.text), self.count);
         search.after = self.after.unwrap_or_default();
         list(search, self.within, &self.client).await
     }
@@ -94,6 +117,14 @@ pub(in crate::commands) async fn list(
     };
     found.jobs = jobs;
     let mut extent = completeness(found.complete_since_ms);
+    let Unsearched { jobs, groups, .. } = found.unsearched.unwrap_or_default();
+    if jobs > 0 {
+        extent += &format!(", but lacks the whole arguments of {} that may match", counted(jobs, "job", "jobs"));
+    }
+    if groups > 0 {
+        extent +=
+            &format!("; no answer came from {}, which may have earlier partitions", counted(groups, "group", "groups"));
+    }
     if !found.next.is_empty() {
         extent += &format!("; `trine job search` goes on with the same criteria and --after {}", found.next);
     }

@@ -76,11 +76,15 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) 
         true => Consent::ToLoss,
         false => deletion(&connected, queue, fed.is_some()).await?.ask(client).await?,
     };
+    let had_history = operations::has_history(&connected, queue).await;
     let Deleted { existed, progress } = match consent {
         Consent::ToLoss => connected.delete_queue(queue).await?,
         Consent::ToNoLoss => delete_without_loss(&connected, queue).await?,
     };
-    if !existed {
+    if !progress.more && had_history != Some(false) {
+        operations::erase_queue(&connected, connected.ring().groups(), queue).await?;
+    }
+    if !existed && had_history != Some(true) {
         return Err(no_queue(&connected, queue).await);
     }
     let messages = progress.messages;

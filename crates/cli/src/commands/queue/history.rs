@@ -44,10 +44,10 @@ pub(in crate::commands) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()
 }
 
-fn job_row((job, partition, reported): &(FinishedJob, Option<u32>, Option<String>)) -> [String; 6] {
+fn job_row((job, partition, reported): &(FinishedJob, Option<u32>, Option<String>)) -> [String; 7] {
     let (id, outcome) = (id_text(job.id, *partition), reported.as_deref().unwrap_or(job.outcome.name()).to_owned());
     let duration = or_dash(&job.duration_ms.map(|ms| span(ms.into())).unwrap_or_default());
-    [id, outcome, job.attempts.to_string(), duration, ago(job.ended_ms), or_dash(&job.task)]
+    [id, outcome, job.attempts.to_string(), duration, span(job.age_ms), ago(job.ended_ms), or_dash(&job.task)]
 }
 
 fn task_row((figures, acknowledged): &(TaskFigures, u64)) -> [String; 6] {
@@ -80,7 +80,7 @@ impl HistoryCommand {
             warn_if_missing(&connected, queue).await;
         }
         history.jobs.truncate(count);
-        let jobs = ["ID", "OUTCOME", "ATTEMPTS", "TOOK", "ENDED", "TASK"];
+        let jobs = ["ID", "OUTCOME", "ATTEMPTS", "TOOK", "IN ALL", "ENDED", "TASK"];
         let jobs = layout::headed(jobs, history.jobs.iter().map(job_row));
         let tasks = ["TASK", "DONE", "FAILED ATTEMPTS", "DEAD", "MEAN", "LONGEST"];
         let tasks = layout::headed(tasks, history.tasks.iter().map(task_row));

@@ -45,8 +45,23 @@ impl Cluster {
             if !rests && !node.starved.contains_key(&group) {
                 self.handle(node_index, group, Input::Tick)?;
                 self.pass_report(node_index, group);
+                self.wipe(node_index, group)?;
             }
         }
+        Ok(())
+    }
+
+    /// In one part of each second, lets a replica and then its log wipe what was erased. A real node waits much longer.
+    fn wipe(&mut self, node_index: NodeIndex, group: GroupId) -> Check {
+        let is_due = self.world.now_us() % 1_000_000 < 200_000;
+        let node = &mut self.world.nodes[node_index];
+        let Some(status) = node.replicas.get(&group).map(Replica::wipe_status).filter(|_| is_due) else {
+            return Ok(());
+        };
+        if status.compacted != status.erased {
+            return self.handle(node_index, group, Input::Wipe);
+        }
+        node.disk.wipe(group, status.compacted);
         Ok(())
     }
 

@@ -409,7 +409,11 @@ fn history_request(random: &mut Random, queue: &str) -> Request {
             set.values = Some(random.chance(500));
             set.into()
         }
-        1 => EraseHistory::queue(queue, group_of(queue)).into(),
+        1 => {
+            let mut erase = EraseHistory::queue(queue, group_of(queue));
+            erase.is_prefix = random.chance(300);
+            erase.into()
+        }
         2 => EraseHistory::job(queue, random.below(200)).into(),
         3 => {
             let receipt = Receipt { id: random.below(200), token: 1 };

@@ -68,6 +68,8 @@ struct Threads {
     pieces: Pieces,
     /// The log has idle work to do that nobody waits for.
     idle_due: bool,
+    /// The erasures of each group for which the log has begun a wipe.
+    wiped: BTreeMap<GroupId, Index>,
 }
 
 /// The results of a finished step.
@@ -205,6 +207,14 @@ impl NodeDisk {
     /// Queues work for the state thread.
     pub(crate) fn submit(&mut self, work: impl Iterator<Item = StateWork>) {
         self.threads.state_work.extend(work);
+    }
+
+    /// Lets the log remove the files with compacted entries, once for each erasure, and only between two rounds.
+    pub(crate) fn wipe(&mut self, group: GroupId, erased: Index) {
+        let is_idle = self.threads.round.is_none() && self.threads.waiting.is_empty();
+        if is_idle && erased > 0 && self.threads.wiped.insert(group, erased) != Some(erased) {
+            self.disk.begin_wipe();
+        }
     }
 
     /// If the log thread is idle, begins the next round and returns when it will finish.

@@ -27,7 +27,7 @@ macro_rules! kinds {
                 $(GroupMessage::Bus(BusMessage::ToHome(ToHome::$to_home { .. })) => stringify!($to_home),)*
                 $(GroupMessage::Bus(BusMessage::ToNode(ToNode::$to_node { .. })) => stringify!($to_node),)*
                 $(GroupMessage::$other(_) => stringify!($other),)*
-                GroupMessage::RosterSeen(_) | GroupMessage::Moved(_) => "Roster",
+                GroupMessage::RosterSeen(_) | GroupMessage::Moved(_) | GroupMessage::HasHistory(_) => "Roster",
                 GroupMessage::CatchingUp => "CatchingUp",
             }
         }
@@ -48,7 +48,7 @@ pub(crate) fn detail(message: &GroupMessage) -> u64 {
     match message {
         GroupMessage::Raft(raft) => raft.term,
         GroupMessage::Bus(_) | GroupMessage::Moved(_) | GroupMessage::Room(_) | GroupMessage::Uses(_) => 0,
-        GroupMessage::NodeReport(_) | GroupMessage::CatchingUp => 0,
+        GroupMessage::NodeReport(_) | GroupMessage::CatchingUp | GroupMessage::HasHistory(_) => 0,
         GroupMessage::Forward(forward) => forward.id,
         GroupMessage::BodyWanted(id) => *id,
         GroupMessage::BodyCopy(copy) => copy.id,

@@ -23,6 +23,7 @@ use crate::request::transfer::{
 use crate::store::transit::InTransit;
 use crate::store::{Store, StoredState};
 use crate::time::{Clock, Deadline, Instants};
+use crate::transfers::Whereabouts;
 
 /// The calls that one entry cancels.
 const CANCELS_MAX: usize = 2_048;
@@ -69,6 +70,8 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
         Query::Standings { queue, ids, to } => {
             encode(&Vec::from_iter(ids.into_iter().map(|id| standing(engine, &queue, id, &to))))
         }
+        Query::Whereabouts { ids } => encode(&Vec::from_iter(ids.into_iter().map(|id| whereabouts(engine, id)))),
+        Query::Retentions => encode(&store.retention_lines()),
         Query::IsTarget { queue } => encode(
             &(jobs.topics.of_queue(&queue).next().is_some() || store.profiles.sources(&queue, "").next().is_some()),
         ),
@@ -87,6 +90,14 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
         Query::Locate { queue, job, payer } => encode(&locate(engine, &queue, &job, &payer)),
     };
     Ok((result, ids))
+}
+
+fn whereabouts(engine: &Engine, id: Index) -> Whereabouts {
+    match engine.jobs.tombstones.queue_of(id) {
+        Some(queue) => Whereabouts::Left(queue.to_owned()),
+        None if engine.store.is_live(id) => Whereabouts::Queued,
+        None => Whereabouts::Unknown,
+    }
 }
 
 fn standing(engine: &Engine, queue: &str, id: Index, to: &str) -> Standing {

@@ -17,6 +17,7 @@ use trine_primitives::ledger::{Identity, Payer, Table};
 use trine_protocol::queue::{DeadLetter, DeadReason, JobPlace, MessageState, PeekedMessage};
 
 use super::{FORWARDING_MS_MIN, FORWARDINGS_MAX, Forwarding, key_hash};
+use crate::history::{Erasure, HASH_PREFIX};
 use crate::request::transfer::DueTraces;
 use crate::store::Store;
 use crate::store::bitmap::{BUCKET_INDICES, bucket_of};
@@ -110,8 +111,14 @@ impl Trace {
     /// Its entry in [`Indexes::by_key`].
     fn key_entry(&self, queue: &str) -> Option<(u128, Index)> {
         let key = self.details.as_ref()?.unique.as_ref().filter(|_| !self.is_outdated)?;
-        Some((key_hash(queue, key), self.id))
+        Some((hash_of(queue, key), self.id))
     }
+}
+
+/// The hash of a unique key, or of the one that an erasure has replaced with this text.
+fn hash_of(queue: &str, key: &str) -> u128 {
+    let erased = key.strip_prefix(HASH_PREFIX).and_then(|hash| u128::from_str_radix(hash, 16).ok());
+    erased.unwrap_or_else(|| key_hash(queue, key))
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -321,6 +328,34 @@ impl Traces {
                 self.insert(*key, TraceRow { check_ms: now_ms + FORWARDING_MS_MIN, ..row });
             }
         }
+    }
+
+    /// Replaces the unique keys of erased jobs with their hashes, and drops the note of their deaths, which their
+    /// neighbours then lose too. It looks at about `traces_max` traces from the id `first` on, and returns the last id
+    /// that it has reached if more follow.
+    pub(crate) fn erase(&mut self, erasure: &Erasure, first: Index, traces_max: usize) -> Option<Index> {
+        let (mut keys, mut traces, mut through) = (Vec::new(), 0, None);
+        let mut bucket = bucket_of(first);
+        for (key, row) in self.rows.range(bucket * BUCKET_INDICES..=erasure.last) {
+            if bucket_of(*key) != bucket && traces >= traces_max {
+                through = Some(bucket_of(*key) * BUCKET_INDICES - 1);
+                break;
+            }
+            bucket = bucket_of(*key);
+            traces += row.traces.len();
+            keys.extend(row.traces.iter().any(|trace| erasure.has(&row.shared.queue, trace.id)).then_some(*key));
+        }
+        for key in keys {
+            let mut row = self.remove(key).expect("the row was found");
+            row.shared.death.iter_mut().for_each(|(_, note)| note.clear());
+            let queue = &row.shared.queue;
+            let erased = row.traces.iter_mut().filter(|trace| erasure.has(queue, trace.id));
+            for unique in erased.filter_map(|trace| trace.details.as_mut()?.unique.as_mut()) {
+                *unique = format!("{HASH_PREFIX}{:032x}", hash_of(queue, unique)).into();
+            }
+            self.insert(key, row);
+        }
+        through
     }
 
     /// Lets an old id lead to the job that has come back to its queue.

@@ -15,12 +15,12 @@ use trine_primitives::ledger::Identity;
 use trine_primitives::record;
 use trine_primitives::refusal::invalid;
 use trine_protocol::limits::{ENDING_MS_DEFAULT, STEPS_MAX, STREAM_BYTES_MAX, STREAM_MS_MIN, VALUE_BYTES_MAX};
-use trine_protocol::placement::partition;
 use trine_protocol::queue::{EmitEvents, JobEvent, JobState, LargeValue, Receipt};
 use trine_protocol::{Error, ErrorCode};
 
 use super::Steps;
 use super::values::weight;
+use crate::history::Erasure;
 use crate::request::transfer::Emitter;
 use crate::store::Store;
 use crate::store::side_table::{Row, SideTable};
@@ -273,12 +273,16 @@ impl Steps {
         true
     }
 
-    /// Erases the events of the ended jobs of a queue or its partitions, whose ids are in this range.
-    pub(crate) fn erase_streams(&mut self, queue: &str, first: Index, last: Index) {
-        let is_of_queue =
-            |end: &End| end.queue == queue || partition(&end.queue).is_some_and(|(whole, _)| whole == queue);
-        let in_range = self.streams.by_job.range(first..).take_while(|(id, _)| **id <= last);
-        let erased = in_range.filter(|(_, stream)| stream.end.as_ref().is_some_and(is_of_queue)).map(|(id, _)| *id);
+    /// Whether a stream is erased, and still has events.
+    pub(crate) fn has_erased_events(&self) -> bool {
+        self.streams.by_job.next_due_ms() == Some(0)
+    }
+
+    /// Erases the events of the ended jobs that an erasure is about.
+    pub(crate) fn erase_streams(&mut self, erasure: &Erasure) {
+        let in_range = self.streams.by_job.range(erasure.first..).take_while(|(id, _)| **id <= erasure.last);
+        let is_covered = |stream: &Stream| stream.end.as_ref().is_some_and(|end| erasure.covers(&end.queue));
+        let erased = in_range.filter(|(_, stream)| is_covered(stream)).map(|(id, _)| *id);
         for id in Vec::from_iter(erased) {
             self.streams.by_job.update(&id, |stream| stream.end.iter_mut().for_each(|end| end.is_erased = true));
         }

@@ -148,11 +148,9 @@ impl Steps {
     /// The steps of a job from a position on, as clients see them at this log time.
     pub(crate) fn show(&self, store: &Store, id: Index, now_ms: u64, first: usize) -> Option<JobSteps> {
         let list = self.by_job.get(&id)?;
-        Some(JobSteps {
-            key: list.key.clone(),
-            steps: self.of_job(id).skip(first).map(|step| step.to_line(now_ms)).collect(),
-            blocks_key: job_keys::blocks_ordering_key(store, id),
-        })
+        let mut steps = Vec::from_iter(self.of_job(id).skip(first).map(|step| step.to_line(now_ms)));
+        steps.iter_mut().for_each(|line| line.age_ms = store.with_outages(now_ms, line.age_ms));
+        Some(JobSteps { key: list.key.clone(), steps, blocks_key: job_keys::blocks_ordering_key(store, id) })
     }
 
     /// How often the function of each step has failed.

@@ -135,7 +135,11 @@ impl JobDataChecker {
             (Command::ResumeSteps(resume), Answer::StepsResumed(got)) if got.history.wait_ms == 0 => {
                 self.resumed(now_us, group, resume, state);
             }
-            (Command::EraseHistory(erase), _) => self.erased(group, &erase.queue, state),
+            (Command::EraseHistory(erase), _) => {
+                self.erased(group, &erase.queue, erase.is_prefix, |id| !state.is_live(id))
+            }
+            // The erasure comes with the entry that ends the deletion.
+            (Command::DeleteQueue(delete), _) => self.erased(group, &delete.queue, false, |_| true),
             _ if applied.from_level_7 => self.follow(now_us, group, command, answer),
             _ => {}
         }
@@ -226,10 +230,14 @@ impl JobDataChecker {
         self.jobs[stay.job].stream.resumed(now, token, |name| ended().any(|step| step.name == name));
     }
 
-    fn erased(&mut self, group: GroupId, queue: &str, state: &State) {
+    fn erased(&mut self, group: GroupId, queue: &str, is_prefix: bool, is_reached: impl Fn(u64) -> bool) {
         for ((_, id), stay) in self.stays.range((group, 0)..=(group, u64::MAX)) {
-            let is_of_queue = stay.queue == queue || whole(&stay.queue) == queue;
-            self.jobs[stay.job].stream.may_be_erased |= is_of_queue && !state.is_live(*id);
+            let is_of_queue = if is_prefix {
+                stay.queue.starts_with(queue)
+            } else {
+                [&stay.queue, whole(&stay.queue)].contains(&queue)
+            };
+            self.jobs[stay.job].stream.may_be_erased |= is_of_queue && is_reached(*id);
         }
     }
 
