@@ -18,6 +18,7 @@ import { OUTAGE_SNOOZE_MS, showsOutage, unservedCalls } from "./job-outage.js";
 import { decode, encode } from "./json.js";
 import type { StepCache } from "./known-steps.js";
 import { Lease } from "./lease.js";
+import { AttemptLog, captureConsole } from "./logs.js";
 import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
 import { type Permissions, permissionToStore, permissionToTake } from "./permissions.js";
@@ -55,6 +56,8 @@ const GIVEN_BACK: Verdict = { report: GIVE_BACK };
 /** What an attempt needs of its worker. */
 export interface AttemptHost {
   tasks: ReadonlyMap<string, Task<unknown, unknown>>;
+  /** For the tasks that do not say whether they report their logs. */
+  logs: boolean;
   stepCache: StepCache;
   emitError(error: Error): void;
   exitIfBlocked(): number;
@@ -309,6 +312,10 @@ export class Attempt {
   #execute(): void {
     const { handler, options } = this.#task as Task<unknown, unknown>;
     noteActiveJob();
+    if (options.logs ?? this.host.logs) {
+      this.#scope.log = new AttemptLog();
+      captureConsole();
+    }
     if (options.timeout) this.#startTimeout(options.timeout);
     const onReturn = (result: unknown) => this.#onHandlerEnd(this.#success(result), { hasReturned: true });
     const onThrow = (error: unknown) => this.#onHandlerEnd(this.#failure(error), { hasReturned: false });
@@ -490,7 +497,7 @@ export class Attempt {
     beginReport(this.job);
     if (this.#isReported) endReport(this.job);
     const keepsSlot = verdict.heldBack?.restsDuring !== undefined;
-    this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report, keepsSlot });
+    this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report, keepsSlot, log: this.#scope.log?.close() });
     this.#onEnd?.(verdict);
   }
 }

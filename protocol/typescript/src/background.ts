@@ -7,6 +7,7 @@ import { createHook } from "node:async_hooks";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { activeJob, noteActiveJob } from "./active-job.js";
 import type { Connection } from "./http.js";
+import { outsideLog } from "./logs.js";
 import { type Command, Outbox, type ThreadEvent } from "./messages.js";
 import { type PackedEvents, packCommands, unpackEvents } from "./packing.js";
 import { suspectFlag } from "./suspects.js";
@@ -92,7 +93,8 @@ export class BackgroundThread {
     for (;;) {
       const received = receiveMessageOnPort(this.#port);
       if (!received) return;
-      this.#dispatch(received.message);
+      // The caller is a handler, but the events are about any job, and their listeners may log.
+      outsideLog(() => this.#dispatch(received.message));
     }
   }
 

@@ -29,6 +29,11 @@ export function checkInteger(name: string, value: number | undefined, min: numbe
   throw new RangeError(`${name} is ${inspect(value)}; give a whole number from ${min} to ${max}`);
 }
 
+/** Accepts undefined, true or false. The text "false" of an environment variable would otherwise count as true. */
+export function checkBoolean(name: string, value: boolean | undefined): void {
+  if (value !== undefined && typeof value !== "boolean") throw new TypeError(`${name} is ${inspect(value)}; give true or false`);
+}
+
 export function unixMs(name: string, value: Date | undefined): number | undefined {
   if (value === undefined) return undefined;
   if (types.isDate(value) && !Number.isNaN(value.getTime())) return value.getTime();

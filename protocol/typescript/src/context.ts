@@ -8,6 +8,7 @@ import type { DedupIds } from "./dedup.js";
 import { Snooze } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
 import type { Job } from "./job.js";
+import type { AttemptLog } from "./logs.js";
 import type { ResultWaits } from "./results.js";
 import type { Sender } from "./send.js";
 import type { LockToken, QueueReceipt } from "./wire.js";
@@ -58,6 +59,8 @@ export interface Scope {
   threadId: number;
   timeout?: { at: number };
   headers: Record<string, string>;
+  /** Is set if the task reports its log. */
+  log?: AttemptLog;
   /** Has a reason once the attempt has ended while its handler may still run. */
   abandoned: { reason?: Error; listeners: Set<(reason: Error) => void> };
   /** Release the locks around the calling code, within its branch. */

@@ -9,6 +9,7 @@ export type { Abortable } from "./http.js";
 export type { Job } from "./job.js";
 export type { Gap, Listener, TopicMessage } from "./listener.js";
 export type { LockOptions, Tried } from "./lock.js";
+export { jobLogStream } from "./logs.js";
 export type { CallOptions, MapOptions, MapOutcome } from "./map.js";
 export type { Near, NearStats } from "./near.js";
 export type { Backoff, JobOptions } from "./options.js";

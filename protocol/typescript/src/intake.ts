@@ -15,6 +15,7 @@ import { type Moment, moment, now } from "./clock.js";
 import { hasCode, TrineError, tooOld } from "./errors.js";
 import type { CallOptions, Nodes, Request } from "./http.js";
 import { decode } from "./json.js";
+import { LogReports } from "./log-reports.js";
 import {
   DECLINE_REFUSED,
   type EventOf,
@@ -79,6 +80,8 @@ export interface HeldJob {
   result?: JobResult;
   /** What such a batch has to give to its map. */
   itemResult?: Data;
+  /** What its attempt has logged, until that is sent. */
+  log?: string;
 }
 
 /** Sends a request that asks for jobs, and returns them. */
@@ -107,6 +110,7 @@ export function taskOf({ body }: Delivery): string {
 export class Intake {
   /** The main thread sets this from its checks of the permissions. */
   mayTake = false;
+  readonly logs: LogReports;
   /** Slots that have no job, and that no request has reserved. */
   #freeSlots: number;
   readonly #freeCells: number[];
@@ -126,11 +130,16 @@ export class Intake {
 
   constructor(
     private readonly nodes: Nodes,
+    logNodes: Nodes,
     readonly config: IntakeConfig,
     private readonly emit: (event: ThreadEvent) => void,
   ) {
     this.#freeSlots = config.concurrency;
     this.#freeCells = [...config.startCells.keys()];
+    this.logs = new LogReports(logNodes, config.queue, {
+      onError: (error) => this.#emitError(error, { isFatal: false }),
+      onRoom: () => this.pump(),
+    });
   }
 
   /**
@@ -142,14 +151,24 @@ export class Intake {
   }
 
   /** Reports a job whose attempt has ended, and frees its slot unless it keeps that. */
-  end(job: HeldJob, report: Report, { keepsSlot = false } = {}): void {
+  end(job: HeldJob, report: Report, { keepsSlot, log }: { keepsSlot?: boolean; log?: string } = {}): void {
     heldJobs.delete(job.id);
     this.#freeCells.push(job.cell);
     clearTimeout(job.overdueTimer);
     if (keepsSlot) this.#keptSlots.add(job.id);
     else this.#freeSlots++;
     this.#stopLingering();
+    job.log = log;
+    // This thread has reported in place of the main one, which could not hand over the log while its event loop was blocked.
+    if (job.isReported) this.#sendLog(job);
     this.#report(job, report);
+  }
+
+  /** Call it as the job's report is sent, so that the two can share a disk sync. */
+  #sendLog(job: HeldJob): void {
+    if (!job.log) return;
+    void this.logs.send(job.delivery.receipt, job.log);
+    job.log = undefined;
   }
 
   /** Frees the slot that a job has kept, if it is one of this intake. */
@@ -220,7 +239,7 @@ export class Intake {
 
   /** How many jobs the next request asks for. */
   #jobsWanted(): number {
-    if (!this.mayTake || !this.#acceptsJobs) return 0;
+    if (!this.mayTake || !this.#acceptsJobs || this.logs.holdsBackJobs) return 0;
     // A job leaves its slot before its result is stored. A worker that cannot store results must not go on taking jobs.
     const heldBack = Math.max(0, this.#reportsInFlight - this.config.concurrency);
     return Math.min(Math.max(0, this.#freeSlots - heldBack), BATCH_MAX);
@@ -296,6 +315,7 @@ export class Intake {
 
   async #sendBatch(jobs: HeldJob[]): Promise<void> {
     this.#batchesInFlight++;
+    for (const job of jobs) this.#sendLog(job);
     const items = jobs.filter((job) => job.itemResult);
     if (items.length === 0) await this.#acknowledge(jobs);
     else await Promise.all([this.#finishItems(items), this.#acknowledge(jobs.filter((job) => !job.itemResult))]);
@@ -476,6 +496,7 @@ export class Intake {
   /** Sends a report in a request of its own, through any outage. `mayBeDone` means that a batch may have executed it. */
   async #sendReport(job: HeldJob, report: Report, { mayBeDone }: { mayBeDone: boolean }): Promise<void> {
     this.#reportsInFlight++;
+    this.#sendLog(job);
     try {
       const answer = await this.#requestReport(job.delivery.receipt, report);
       job.delayMs = (answer as { delay_ms?: number }).delay_ms;

@@ -79,8 +79,8 @@ export type Command =
   | { type: "dropLock"; id: number }
   /** The report is sent if the job blocks the loop `overdueMs` after its timeout. If it blocks for `exitAfterMs` more, the process ends. */
   | { type: "watchTimeout"; id: number; timeoutMs: number; overdueMs: number; report: Report; exitAfterMs: number }
-  /** With `keepsSlot`, the job's slot stays taken until `freeSlot`, or until its worker stops. */
-  | { type: "report"; id: number; report: Report; keepsSlot: boolean }
+  /** With `keepsSlot`, the job's slot stays taken until `freeSlot`, or until its worker stops. `log` is what the attempt has logged. */
+  | { type: "report"; id: number; report: Report; keepsSlot: boolean; log?: string }
   | { type: "freeSlot"; id: number }
   | { type: "pong" };
 

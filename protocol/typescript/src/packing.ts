@@ -9,7 +9,7 @@ export type PackedEvents = (ThreadEvent | PackedJob | number)[];
 type PackedJob = ReturnType<typeof packJob>;
 
 export function packCommands(commands: Command[]): PackedCommands {
-  return commands.map((command) => (command.type === "report" && command.report === ACK ? command.id : command));
+  return commands.map((command) => (command.type === "report" && command.report === ACK && !command.log ? command.id : command));
 }
 
 export function unpackCommands(packed: PackedCommands): Command[] {

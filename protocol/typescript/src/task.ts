@@ -1,7 +1,7 @@
 // A task: its name, its queue and its format, how it is sent, and how its jobs are followed.
 
 import { inspect } from "node:util";
-import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
+import { checkBoolean, checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
 import { checkSafeguards } from "./conditions.js";
 import { type Context, GUARDS, inSpan } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
@@ -21,7 +21,7 @@ import type * as wire from "./wire.js";
 
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
 const RESULT_WAIT_MS = 5_000;
-const TASK_OPTIONS = ["queue", "timeout", "keep", "params", "fields", "ignoreUnknownFields", "attempts", "maxAttempts", "backoff"];
+const TASK_OPTIONS = ["queue", "timeout", "keep", "logs", "params", "fields", "ignoreUnknownFields", "attempts", "maxAttempts", "backoff"];
 const OUTBOX_OPTIONS = [...JOB_OPTIONS, "dedupId"];
 const SEND_OPTIONS = [...OUTBOX_OPTIONS, ...GUARDS, "signal"];
 const NO_OPTIONS = {};
@@ -36,6 +36,11 @@ export interface TaskOptions<Data> extends Retries {
   timeout?: number;
   /** Stores what the handler returns for so many milliseconds. */
   keep?: number;
+  /**
+   * Adds the last 8 KiB that each attempt has logged to the job's history: see also `jobLogStream`. By default the worker decides.
+   * The cluster keeps logs only if it keeps the values of the queue, and needs feature level 7.
+   */
+  logs?: boolean;
   /** The parameters of a function in another language, in their order. The data is then an object of these. */
   params?: readonly (keyof Data & string)[];
 }
@@ -105,6 +110,7 @@ export class Task<Data = void, Result = void> {
     checkOptions(options, `the task '${name}'`, TASK_OPTIONS);
     checkInteger("timeout", options.timeout, 1, TIMER_MS_MAX - 10_000);
     checkInteger("keep", options.keep, 1);
+    checkBoolean("logs", options.logs);
     // This throws for a wrong number of attempts or back-off.
     this.#plainSettings = { options: {}, fields: retries(options) };
     checkFields(options.fields);

@@ -39,6 +39,8 @@ patience.ms = patienceMs;
 if (tlsDefaults) applyTlsDefaults(tlsDefaults);
 mainThread.holdsSuspect = () => Atomics.load(suspectFlag, 0) === 1;
 const nodes = new Nodes(connection);
+/** Logs have connections and slots of their own, so that no renewal or report waits behind them, or moves to another node for them. */
+const logNodes = new Nodes(connection);
 const elections = new Elections(nodes);
 const outbox = new Outbox<ThreadEvent>((events) => port.postMessage(packEvents(events)));
 const intakes = new Set<Intake>();
@@ -67,7 +69,7 @@ function evictJobs(): void {
 }
 
 function startIntake(config: IntakeConfig): void {
-  const intake = new Intake(nodes, config, (event) => {
+  const intake = new Intake(nodes, logNodes, config, (event) => {
     if (event.type === "stopped") void endIntake(intake).then(() => outbox.add(event));
     else outbox.add(event);
   });
@@ -77,6 +79,7 @@ function startIntake(config: IntakeConfig): void {
 /** The process may exit once the main thread knows that a worker's last intake has stopped, so the worker leaves the list before. */
 async function endIntake(intake: Intake): Promise<void> {
   const { worker } = intake.config;
+  await intake.logs.finish();
   intakes.delete(intake);
   if ([...intakes].some(({ config }) => config.worker === worker)) return;
   await announcers.get(worker)?.leave();
@@ -160,9 +163,9 @@ function giveUp(blocker: HeldJob, { mayExit }: { mayExit: boolean }): void {
   }, TICK_MS);
 }
 
-function endJob({ id, report, keepsSlot }: CommandOf<"report">): void {
+function endJob({ id, report, keepsSlot, log }: CommandOf<"report">): void {
   const job = heldJobs.get(id);
-  job?.intake.end(job, report, { keepsSlot });
+  job?.intake.end(job, report, { keepsSlot, log });
 }
 
 function execute(command: Command): void {

@@ -7,7 +7,7 @@ import { EventEmitter } from "node:events";
 import { inspect } from "node:util";
 import { Attempt, type AttemptHost, attemptsOfTask, NOTICE_MS } from "./attempt.js";
 import type { BackgroundThread } from "./background.js";
-import { checkInteger, checkOptions, TIMER_MS_MAX } from "./check.js";
+import { checkBoolean, checkInteger, checkOptions, TIMER_MS_MAX } from "./check.js";
 import type { Context } from "./context.js";
 import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
@@ -45,6 +45,8 @@ export interface WorkerOptions {
   grace?: number;
   /** How soon the jobs of a dead worker return; by default the queue's setting, or 30,000 ms. */
   visibility?: number;
+  /** The option `logs` of the tasks that do not set it. Logs may hold secrets, so it is false by default. */
+  logs?: boolean;
   /** Whether SIGTERM and SIGINT close the worker; by default true. */
   signals?: boolean;
   /**
@@ -139,15 +141,17 @@ export class Worker {
     tasks: ReadonlyMap<string, Task<unknown, unknown>>,
     options: WorkerOptions,
   ) {
-    checkOptions(options, "worker", ["concurrency", "queues", "grace", "visibility", "signals", "exitIfBlocked"]);
-    const { concurrency = 8, grace, visibility, signals = true, exitIfBlocked } = options;
+    checkOptions(options, "worker", ["concurrency", "queues", "grace", "visibility", "logs", "signals", "exitIfBlocked"]);
+    const { concurrency = 8, grace, visibility, logs = false, signals = true, exitIfBlocked } = options;
     checkInteger("concurrency", concurrency, 1, 100_000);
     checkInteger("grace", grace, 0, TIMER_MS_MAX);
     checkInteger("visibility", visibility, 100, 43_200_000);
+    checkBoolean("logs", logs);
     if (exitIfBlocked !== Infinity) checkInteger("exitIfBlocked", exitIfBlocked, 1_000, TIMER_MS_MAX);
     const queues = chooseQueues(tasks, options);
     this.#host = {
       tasks,
+      logs,
       stepCache: new StepCache(),
       emitError: (error) => this.#emitError(error),
       // The program may add its listeners for signals after the worker has started.

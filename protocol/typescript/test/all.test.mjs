@@ -18,6 +18,7 @@ import "./guest.mjs";
 import "./history.mjs";
 import "./jobs.mjs";
 import "./level.mjs";
+import "./logs.mjs";
 import "./long-jobs.mjs";
 import "./near.mjs";
 import "./outages.mjs";
