@@ -37,6 +37,8 @@ type attempt struct {
 	// root is the handler's own flow.
 	root   branch
 	events eventBuffer
+	// lines is nil unless the task reports its log.
+	lines *attemptLog
 	// progressSaves numbers the calls of SaveProgress.
 	progressSaves atomic.Int64
 	// hasLoadedProgress makes bookmarks of those calls.
@@ -83,6 +85,7 @@ func (in *intake) work(d delivery, asked instant) {
 	}
 
 	in.running.Add(-1)
+	a.sendLog()
 	if err == nil {
 		a.ack()
 	} else {
@@ -193,6 +196,11 @@ func (a *attempt) run() outcome {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: its timeout is %v", ErrTimeout, limit))
 		defer cancel()
+	}
+
+	if a.handler.reportsLog {
+		a.lines = &attemptLog{}
+		ctx = context.WithValue(ctx, logKey{}, a.lines)
 	}
 
 	a.ctx = ctx

@@ -62,6 +62,10 @@ type intake struct {
 	running atomic.Int64
 	// stuck counts the slots of abandoned handlers: those that still run stopTime after their context has ended.
 	stuck atomic.Int64
+	// logTurns has one element for each log in flight.
+	logTurns chan struct{}
+	// areLogsStalled is set from a wait in vain for such a turn until the cluster has taken a log.
+	areLogsStalled atomic.Bool
 	// declineWarning keeps a flood of declines out of the log.
 	declineWarning throttle
 }
@@ -75,6 +79,7 @@ func (r *workerRun) startIntakes(slotsByQueue map[string]int) {
 			queue:     queue,
 			freeSlots: make(chan struct{}, slots),
 			succeeded: make(chan *attempt, slots),
+			logTurns:  make(chan struct{}, logBacklogMax),
 		}
 	}
 	for _, in := range r.intakes {
@@ -271,6 +276,7 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 	defer in.busy.Done()
 	var plain, withResult, items []*attempt
 	for _, job := range jobs {
+		job.sendLog()
 		switch {
 		case job.result == nil:
 			plain = append(plain, job)

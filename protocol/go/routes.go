@@ -4,9 +4,10 @@ package trine
 // safely, and try.go to tell the answer of a node from that of a proxy.
 
 // newRoutes are those that a node before 0.5.0 may lack, so that their 404 asks for an upgrade and is no outage. The
-// routes of a running job are not among them, because a worker starts none on such a node.
+// routes of a running job are not among them, because a worker starts none on such a node. The exception is the one
+// for logs, which later nodes may lack too.
 var newRoutes = []string{
-	"access/check", "job/tasks", "queue/decline", "queue/ended", "cache/watch-keys",
+	"access/check", "job/tasks", "queue/decline", "queue/ended", "queue/report-log", "cache/watch-keys",
 	"topic/declare", "topic/publish-batch", "topic/subscribe", "topic/unsubscribe", "topic/show", "topic/list", "topic/delete",
 }
 
@@ -40,6 +41,7 @@ var routes = map[string]struct {
 	"queue/ack-and-receive": {"messages", false},
 	"queue/nack":            {"state", true},
 	"queue/decline":         {"state", true},
+	"queue/report-log":      {"", true},
 	"queue/suspicion":       {"suspicion", true},
 	"queue/extend":          {"id", true},
 	"queue/snooze":          {"id", true},

@@ -54,6 +54,8 @@ type Task[A, R any] struct {
 	// That includes the fields of nested structs. No middleware runs for a declined job, and the worker logs at most one
 	// decline of each queue in 10 seconds.
 	IgnoreUnknownFields bool
+	// Logs adds what each attempt has logged to the job's history. The default is that of the worker.
+	Logs LogSetting
 }
 
 // A BackOff is the wait after a failure. It starts at First and doubles up to Max. Without Max, it is always First.

@@ -34,6 +34,8 @@ type WorkerConfig struct {
 	Grace time.Duration
 	// Visibility is how long a job outlasts a worker that has died. The default is that of the queue.
 	Visibility time.Duration
+	// Logs is the default of [Task.Logs].
+	Logs LogSetting
 	// Middleware surrounds each handler, for spans, metrics or logs. A panic reaches it as an error.
 	Middleware func(ctx context.Context, job *JobInfo, next func(context.Context) error) error
 }
@@ -55,6 +57,7 @@ type handler struct {
 	backOff     BackOff
 	timeout     time.Duration
 	keep        time.Duration
+	reportsLog  bool
 	// location is the function's source location. It stands in for a stack trace, which most errors lack.
 	location string
 	// bind decodes the arguments of a job.
@@ -108,6 +111,7 @@ func (t Task[A, R]) Handle(w *Worker, fn func(context.Context, *Job[A]) (R, erro
 		backOff:     t.BackOff,
 		timeout:     t.Timeout,
 		keep:        t.Keep,
+		reportsLog:  cmp.Or(t.Logs, w.config.Logs) == LogsOn,
 		location:    sourceLocation(fn),
 		bind:        bind,
 	}
@@ -152,6 +156,7 @@ type workerRun struct {
 	// intakes has the intake of each queue. It does not change once they run.
 	intakes   map[string]*intake
 	stepCache stepCache
+	logs      logReports
 	// isLevelRefused is set by the first refusal that checkLevel gets.
 	isLevelRefused atomic.Bool
 }
@@ -204,10 +209,12 @@ func (r *workerRun) awaitIdle(limit time.Duration) error {
 		r.busy.Wait()
 		close(r.idle)
 	}()
+	drainEnd := r.client.clock.after(limit)
 	select {
 	case <-r.idle:
+		r.logs.await(r.client.clock, drainEnd)
 		return nil
-	case <-r.client.clock.after(limit):
+	case <-drainEnd:
 		return fmt.Errorf("%w, and leaves jobs that it could not report", ErrStopping)
 	}
 }

@@ -21,7 +21,7 @@ import (
 // verbsByArea has the routes that the client calls.
 var verbsByArea = map[string]string{
 	"queue": `send send-batch receive ack ack-batch ack-and-receive nack decline suspicion extend snooze progress
-		emit events state result ended cancel signal show set-flow search retry
+		report-log emit events state result ended cancel signal show set-flow search retry
 		step late-step resume-steps fail-step handle-step ignore-steps finish-call map finish-items`,
 	"access":   "check",
 	"job":      "announce-worker tasks",

@@ -478,6 +478,13 @@ type QueueReceive struct {
 
 func (QueueReceive) Route() string { return "queue/receive" }
 
+type QueueReportLog struct {
+	QueueReceipt
+	Log string `json:"log"`
+}
+
+func (QueueReportLog) Route() string { return "queue/report-log" }
+
 type QueueResult struct {
 	JobRequest
 	Encoding string `json:"encoding,omitzero"`
