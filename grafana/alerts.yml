@@ -105,6 +105,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} drops log lines"
           description: "Nobody reads its standard error, or not fast enough. The node goes on serving."
+      - alert: TrineErasureWaits
+        expr: 'trine_erasure_waiting_seconds > 3600'
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "The files of {{ $labels.node }} still have erased jobs"
+          description: "Rewriting its files needs free space, and intact bodies. `trine doctor` says what it lacks."
       - alert: TrineOpenFilesHigh
         expr: 'trine_open_files / trine_open_files_max > 0.8'
         for: 5m

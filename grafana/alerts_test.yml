@@ -329,6 +329,28 @@ tests:
       - eval_time: 20m
         alertname: TrineLogLinesDropped
         exp_alerts: []
+  - name: TrineErasureWaits fires
+    interval: 15s
+    input_series:
+      - series: 'trine_erasure_waiting_seconds{node="node1"}'
+        values: "3601x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineErasureWaits
+        exp_alerts:
+          - exp_labels: { node: "node1", severity: "warning" }
+            exp_annotations:
+              summary: "The files of node1 still have erased jobs"
+              description: "Rewriting its files needs free space, and intact bodies. `trine doctor` says what it lacks."
+  - name: TrineErasureWaits is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_erasure_waiting_seconds{node="node1"}'
+        values: "3600x80"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: TrineErasureWaits
+        exp_alerts: []
   - name: TrineOpenFilesHigh fires
     interval: 15s
     input_series:

@@ -7,7 +7,7 @@ const ROUTES = {
   queue:
     "send send-batch receive ack ack-batch ack-and-receive nack extend snooze progress state result cancel run declare " +
     "steps step late-step resume-steps fail-step handle-step ignore-steps finish-call signal show set-flow search retry decline suspicion ended " +
-    "emit events map finish-items",
+    "emit events map finish-items report-log",
   access: "check",
   job: "announce-worker tasks",
   cluster: "show",

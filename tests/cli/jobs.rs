@@ -347,3 +347,29 @@ async fn the_children_of_a_join_are_listed_explained_and_cancelled_with_it() {
     }
     assert_eq!(node.ok("queue pull q --ack").await, "c");
 }
+
+#[tokio::test]
+async fn finished_jobs_run_again_after_a_confirmation_and_are_erased_with_a_report() {
+    let node = Real::start().await;
+    let finish = async || node.ok(&format!("queue ack shop.pay {}", node.pull("shop.pay").await)).await;
+    node.ok("job retention shop.* --messages on").await;
+    assert!(node.ok("job retention --list").await.contains("shop.*"));
+    let id = node.ok("queue push shop.pay card").await;
+    node.trine(&format!("job rerun shop.pay {id}")).await.fails(REFUSED, &["still waiting"]);
+    finish().await;
+    assert!(node.ok(&format!("job rerun shop.pay {id}")).await.starts_with("sent job"));
+    finish().await;
+    for line in ["job rerun --all --text card", "job rerun --all --text card --confirm 3"] {
+        node.trine(line).await.fails(USAGE, &["nothing was sent", "--confirm 2"]);
+    }
+    assert_eq!(node.ok("job rerun --all --text card --confirm 2").await, "sent 2 jobs again");
+    finish().await;
+    finish().await;
+
+    assert_eq!(node.ok("job erase shop.* --all").await, "erased the history of 4 jobs in 'shop.pay'");
+    node.trine("job erase shop.* --all").await.fails(NOTHING, &["no history"]);
+    node.ok("queue push shop.pay card").await;
+    finish().await;
+    assert!(node.ok("queue rm shop.pay").await.starts_with("deleted shop.pay"));
+    node.trine("job search card").await.fails(NOTHING, &["no job matches"]);
+}

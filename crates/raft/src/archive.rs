@@ -120,6 +120,10 @@ impl RaftCore {
         }
     }
 
+    pub(super) fn has_archived(&self, index: Index) -> bool {
+        self.archive.as_ref().is_some_and(|archive| archive.start() < index)
+    }
+
     /// Discards the archive although a follower may need it.
     pub(super) fn give_up_archive(&mut self) {
         if self.archive.is_some() {

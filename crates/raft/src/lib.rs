@@ -327,6 +327,11 @@ impl Raft {
         self.core.compact(index)
     }
 
+    /// Whether the leader keeps entries up to `index` on disk for a follower that lacks them.
+    pub fn has_archived(&self, index: Index) -> bool {
+        self.core.has_archived(index)
+    }
+
     /// Transfers leadership to the most up-to-date follower. The leader gives up its lease and
     /// refuses proposals at once, and tells the follower to campaign as soon as it has the whole
     /// log. The transfer is abandoned after an election timeout. Does nothing if this replica does

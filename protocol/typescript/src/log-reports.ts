@@ -3,7 +3,6 @@
 import { TrineError } from "./errors.js";
 import type { Nodes } from "./http.js";
 import type { EventOf } from "./messages.js";
-import type { Routes } from "./wire.js";
 
 /** Batches of acknowledgements can outrun the logs. With so many in flight, the queue takes no further jobs. */
 const BACKLOG_MAX = 1_024;
@@ -48,7 +47,7 @@ export class LogReports {
     this.#inFlight++;
     this.#stallTimer ??= setTimeout(() => this.#onStall(), STALL_MS);
     try {
-      await this.nodes.call("queue/report-log" as keyof Routes, { queue: this.queue, receipt, log } as never);
+      await this.nodes.call("queue/report-log", { queue: this.queue, receipt, log });
       this.#isStalled = false;
       this.#stallTimer?.refresh();
     } catch (error) {

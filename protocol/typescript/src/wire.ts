@@ -36,6 +36,7 @@ export interface Routes {
   "queue/events": { request: EventsRequest; answer: JobEvents };
   "queue/map": { request: MapRequest; answer: Mapped };
   "queue/finish-items": { request: FinishItemsRequest; answer: AckedBatch };
+  "queue/report-log": { request: ReportLogRequest; answer: LogReported };
   "access/check": { request: CheckAccessRequest; answer: AccessChecked };
   "job/announce-worker": { request: AnnounceWorkerRequest; answer: WorkerAnnounced };
   "job/tasks": { request: QueueRequest; answer: TasksShown };
@@ -164,6 +165,7 @@ export type LockExplained = { holders_total: number; waiters_total: number; hold
 export type LockMode = "exclusive" | "shared";
 export type LockRequest = { lock: string };
 export type LockToken = { lock: string; token: number | bigint };
+export type LogReported = {  };
 export type Looping = { id: number | bigint; attempts: number; for_ms: number; reason: string };
 export type MapRequest = { queue: string; receipt: string; name: string; to: string; items: number; from?: number; messages: MappedMessage[]; at_once?: number; has_priority?: boolean };
 export type Mapped = { step: Step; next?: number };
@@ -205,6 +207,7 @@ export type ReleaseRequest = { lock: string; client: string; token: number | big
 export type Released = { was_held: boolean };
 export type RenewRequest = { lock: string; client: string; token: number | bigint; lease_ms: number; also?: string[] };
 export type ReplicaSummary = { group: number; role: string; applied: number };
+export type ReportLogRequest = { queue: string; receipt: string; log: string };
 export type RequestCounts = { command: string; buckets: number[] };
 export type ResumeStepsRequest = { queue: string; receipt: string; from?: number; known?: string; encoding?: Encoding };
 export type RetryDefaults = { max_deliveries?: number; back_off?: BackOff };

@@ -32,11 +32,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A wipe begins when nothing was erased for the first time, or the oldest erasure has waited for the second.
 const QUIET_US: u64 = 5_000_000;
 const WAIT_US_MAX: u64 = 300_000_000;
-/// After a wipe, the node rests for so many times its duration.
+/// After a wipe, the node rests for so many times as long as it has worked.
 const REST_FACTOR: u64 = 20;
 const REST_US_MAX: u64 = 1_800_000_000;
 /// How long a wipe waits for a replica. The next one tries again.
-const REPLICA_MAX: Duration = Duration::from_secs(300);
+const REPLICA_MAX: Duration = Duration::from_secs(150);
+/// The same for the files of the log, and for those of the state store. They may lack room, or have a damaged body.
+const FILES_MAX: Duration = Duration::from_secs(1_200);
 /// A replica ignores the order while it loads a snapshot, or still works on the last one.
 const ORDER_EVERY: Duration = Duration::from_millis(200);
 /// For so long after a request for a backup has run out of time, the next one counts as its repetition.
@@ -104,27 +106,37 @@ impl Wiper {
             }
             let is_due = now_us >= (changed_us + QUIET_US).min(waiting_since_us.load(Relaxed) + WAIT_US_MAX);
             if is_due && now_us >= rests_until_us {
-                if self.wipe(&seen).await {
+                let mut idle_us = 0;
+                if self.wipe(&seen, &mut idle_us).await {
                     waiting_since_us.store(now_us, Relaxed);
                 }
-                let took_us = clock::mono_us() - now_us;
+                let took_us = clock::mono_us() - now_us - idle_us;
                 rests_until_us = clock::mono_us() + (REST_FACTOR * took_us).min(REST_US_MAX);
             }
         }
     }
 
-    /// Returns whether no file has a job of these erasures any more.
-    async fn wipe(&self, erased: &[Index]) -> bool {
+    /// Returns for each group whether it has reached the stage.
+    async fn order_all(&self, erased: &[Index], stage: fn(&WipeStatus) -> Index) -> Vec<bool> {
+        let reach = async |(group, erased): (&GroupHandle, &Index)| {
+            group.wiped.erased.load(Relaxed) == *erased || order(group, *erased, stage, REPLICA_MAX).await
+        };
+        join_all(self.groups.iter().zip(erased).map(reach)).await
+    }
+
+    /// Returns whether no file has a job of these erasures any more. `idle_us` is how long it has waited for followers.
+    async fn wipe(&self, erased: &[Index], idle_us: &mut u64) -> bool {
         Arc::clone(&self.history).remove_erased().await;
         if erased == self.wiped() {
             return true;
         }
-        let compact = async |(group, erased): (&GroupHandle, &Index)| {
-            group.wiped.erased.load(Relaxed) == *erased
-                || order(group, *erased, |status| status.compacted, REPLICA_MAX).await
-        };
-        let are_compacted = join_all(self.groups.iter().zip(erased).map(compact)).await;
-        if self.disk.log.wipe().await.is_err() || self.disk.state.wipe().await.is_err() {
+        self.order_all(erased, |status| status.stored).await;
+        let stored_us = clock::mono_us();
+        let are_compacted = self.order_all(erased, |status| status.compacted).await;
+        *idle_us = clock::mono_us() - stored_us;
+        let of_log = timeout(FILES_MAX, self.disk.log.wipe()).await;
+        let of_state = timeout(FILES_MAX, self.disk.state.wipe()).await;
+        if !matches!((of_log, of_state), (Ok(Ok(())), Ok(Ok(())))) {
             return false;
         }
         for ((group, erased), _) in self.groups.iter().zip(erased).zip(are_compacted).filter(|(_, is_done)| *is_done) {

@@ -514,9 +514,8 @@ impl Gateway for NodeGateway {
             Request::Backup(backup) => {
                 Call::Backup(GroupId(backup.group), self.router.submit(backup.into(), &options), Response::Backup)
             }
-            Request::BackupReplica(backup) => {
-                let group = GroupId(backup.group);
-                Call::Backup(group, self.router.submit(backup.into(), &options), Response::BackupReplica)
+            Request::BackupReplica(of) => {
+                Call::Backup(GroupId(of.group), self.router.submit(of.into(), &options), Response::BackupReplica)
             }
             Request::BackupRead(read) => Call::BackupRead(read),
             Request::ShowPlacement(_) => Call::answered(self.show_placement()),

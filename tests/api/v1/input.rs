@@ -13,7 +13,7 @@ use crate::api::http::plain::Service;
 fn every_route_takes_its_example_and_nothing_beside_it() {
     let api = Api::start(1);
     let paths = api.description["paths"].as_object().unwrap().iter().filter(|(_, verbs)| is_v1(&verbs["post"]));
-    assert_eq!(paths.clone().count(), 120);
+    assert_eq!(paths.clone().count(), 124);
     api.ok("queue/declare", json!({ "queue": "failed" }));
     for (path, verbs) in paths {
         let route = path.strip_prefix("/v1/").unwrap();

@@ -10,7 +10,8 @@ use trine_protocol::queue::{
     Unique, WhichJob,
 };
 use trine_testkit::cluster::{Cluster, NODES};
-use trine_testkit::wait;
+use trine_testkit::ports::QUEUE_HTTP;
+use trine_testkit::{http, wait};
 
 use super::backup::{LONG_MS, SOON, backup, queues};
 use crate::TRINE;
@@ -99,7 +100,11 @@ async fn no_file_and_no_later_backup_has_anything_of_an_erased_job() {
     cluster.restart(3);
     cluster.sandbox.ready(&[1, 2, 3]).await;
     let sandbox = &cluster.sandbox;
-    wait::until("a snapshot", SOON, async || traces(&sandbox.data(3).join("state")).pop()).await;
+    let has_snapshots = async || {
+        let metrics = http::get(sandbox.address(QUEUE_HTTP, 3), "/metrics").ok()?;
+        (http::metric(metrics.text(), "trine_snapshots_installed_total", "") >= 3.0).then_some(())
+    };
+    wait::until("a snapshot of each group", SOON, has_snapshots).await;
 
     let delivery = QueueReceipt { queue: dead.clone(), receipt: take(&client, dead).await };
     let done = operations::result_steps(client.ring(), delivery, json("result").into(), LONG_MS.into());

@@ -10,7 +10,9 @@ use trine_primitives::ids::NodeId;
 use trine_protocol::client::Client;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::operations::{self, ask};
-use trine_protocol::queue::{AckMany, Dequeue, EraseJobs, JobFilter, JobsFound, SearchJobs, SetRetention};
+use trine_protocol::queue::{
+    AckMany, Dequeue, EraseJobs, JobFilter, JobsFound, SearchJobs, SetRetention, ShowJobRecord, StepAction, TakeStep,
+};
 use trine_replica::Roster;
 use trine_replica::start::{Bootstrap, MadeBy};
 use trine_storage::{Claim, DataDirectory};
@@ -146,6 +148,33 @@ async fn a_cluster_whose_machines_are_all_replaced_under_load_has_its_whole_hist
     }
     found.sort_unstable();
     assert_eq!(found, Vec::from_iter(0..count));
+}
+
+#[tokio::test]
+async fn an_outage_of_all_nodes_does_not_shift_the_steps_of_an_unfinished_job() {
+    const OUTAGE: Duration = Duration::from_secs(4);
+    let mut cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    client.enqueue("orders", r#"{"task":"ship","args":[17]}"#).await.unwrap();
+    let receipt = client.dequeue("orders", 3_600_000, 1).await.unwrap().deliveries[0].receipt();
+    let step = |name| TakeStep::new("orders", receipt, name, StepAction::Run("1".into()));
+    let record = async || ask(&client, ShowJobRecord::new("orders", receipt.id)).await.unwrap().job.unwrap();
+    client.call(step("charge")).await.unwrap();
+    let before = record().await;
+
+    (1..=3).for_each(|node| cluster.node(node).kill());
+    tokio::time::sleep(OUTAGE).await;
+    (1..=3).for_each(|node| cluster.restart(node));
+    cluster.sandbox.ready(&[1, 2, 3]).await;
+    client.call(step("ship")).await.unwrap();
+    // The leader learns the length of the outage once its wall clock has run for a moment.
+    let after = wait::until("the first step at its time", PATIENCE, async || {
+        let after = record().await;
+        let shift = Duration::from_millis(after.steps[0].ended_ms.abs_diff(before.steps[0].ended_ms));
+        (shift < OUTAGE / 2).then_some(after)
+    })
+    .await;
+    assert!(Duration::from_millis(after.steps[1].ended_ms - after.steps[0].ended_ms) > OUTAGE / 2, "{after:?}");
 }
 
 #[tokio::test]

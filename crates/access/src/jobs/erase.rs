@@ -91,6 +91,9 @@ impl Finder<'_> {
                     keys.extend(self.job_key(key).await?.filter(|key| key.id == *id));
                 }
             }
+            // The client says whose the id is. That counts if nothing else does, and it could delete the key itself.
+            let writable = self.scope(Action::CacheWrite);
+            keys.iter_mut().filter(|key| writable.has(&key.key)).for_each(|key| key.named.clone_from(queue));
             erased.results += self.delete_keys(self.ring.group_of_queue(queue), keys, &Scope::one(queue)).await?;
             ask(self.node, EraseHistory::job(queue, *id)).await?;
         }
@@ -182,7 +185,7 @@ impl Finder<'_> {
         }
         let mut query = Query::default();
         for (key, _) in keys.iter().zip(&known).filter(|(_, known)| **known == Whereabouts::Unknown) {
-            query.scope.placement_keys.push(whole_of(&key.named).to_owned());
+            query.scope.placement_keys.push(placement_key(whole_of(&key.named)).to_owned());
             query.filter.ids.push(key.id);
         }
         query.scope.placement_keys.dedup();

@@ -162,6 +162,16 @@ pub(crate) enum PieceKind {
     },
 }
 
+/// What a group knows of a job by its id alone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Whereabouts {
+    /// It is in some queue.
+    Queued,
+    /// It has left this queue.
+    Left(String),
+    Unknown,
+}
+
 /// What the queue or partition that a unique job has left knows about newer edits: see `store::edits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Standing {
@@ -305,7 +315,7 @@ pub(crate) enum Query {
     /// Gives the [`Standing`] of each job that has left a queue under one of these ids, and is to go to the name `to`. From
     /// feature level 7.
     Standings { queue: String, ids: Vec<Index>, to: String },
-    /// Gives the [`Whereabouts`](crate::transfers::Whereabouts) of each of these ids.
+    /// Gives the [`Whereabouts`] of each of these ids.
     Whereabouts { ids: Vec<Index> },
     /// Gives the retentions that somebody has set, as `Vec<RetentionLine>`.
     Retentions,

@@ -312,7 +312,11 @@ impl Dedup {
             let is_generated = known.id.starts_with("trine:") || StreamId::parse(&known.id).is_some();
             if !is_generated && erasure.covers(&known.queue) {
                 self.remove(ledger, message);
-                self.remember(ledger, rules, message, Remembered { id: hashed(&known.id).into(), ..known });
+                let id = hashed(&known.id);
+                // A sender may have chosen that very text, whose row then stands for both.
+                if self.by_name.get(&known.queue).is_none_or(|ids| !ids.contains_key(id.as_str())) {
+                    self.remember(ledger, rules, message, Remembered { id: id.into(), ..known });
+                }
             }
         }
         through

@@ -66,6 +66,7 @@ use trine_protocol::queue::{ReadTransfer, TransferRead, WhichJob};
 use trine_protocol::{Error, Request, Response};
 
 use crate::request::transfer::Query;
+pub use crate::request::transfer::Whereabouts;
 pub use crate::request::transfer::{Located, Move, MoveKind, Outbox, Work};
 
 /// The pause after a first failure. It is short, because a consumer may be making room at the target.
@@ -205,16 +206,6 @@ pub fn located(answer: &TransferRead) -> Result<Located, Error> {
 /// Asks a group whether it sends messages to a queue. [`is_target`] reads the answer.
 pub fn ask_is_target(group: u32, queue: &str) -> ReadTransfer {
     ReadTransfer::new(group, trine_primitives::record::encode(&Query::IsTarget { queue: queue.to_owned() }))
-}
-
-/// What a group knows of a job by its id alone.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Whereabouts {
-    /// It is in some queue.
-    Queued,
-    /// It has left this queue.
-    Left(String),
-    Unknown,
 }
 
 /// Asks a group for the [`Whereabouts`] of each of these jobs.

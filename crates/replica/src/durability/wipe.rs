@@ -12,6 +12,9 @@ use crate::durability::Durability;
 use crate::group::Group;
 use crate::step::Step;
 
+/// For so long, a follower may still catch up from the leader's archive, which has the compacted entries.
+const ARCHIVE_US_MAX: u64 = 10_000_000;
+
 /// How far a replica has come with its erasures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WipeStatus {
@@ -30,6 +33,8 @@ pub(super) struct Wipes {
     /// The last one whose checkpoints are.
     stored: Wipe,
     compacted: Index,
+    /// Since when that one waits only for the archive.
+    archived_us: Option<u64>,
     /// The last entry of the newest snapshot. It may come from a leader that has not wiped its state yet.
     installed: Index,
 }
@@ -115,11 +120,19 @@ impl Durability {
     /// several tries.
     pub(crate) fn continue_wipe(&mut self, group: &mut Group, step: &mut Step) {
         let Wipe { erased, through } = self.wipes.stored;
-        if self.wipes.compacted != erased {
-            self.compact(group, step, through);
-            if group.raft.base().index >= through {
-                self.wipes.compacted = erased;
-            }
+        if self.wipes.compacted == erased {
+            return;
         }
+        self.compact(group, step, through);
+        if group.raft.base().index < through {
+            return;
+        }
+        if group.raft.has_archived(through) {
+            if step.now.mono_us < *self.wipes.archived_us.get_or_insert(step.now.mono_us) + ARCHIVE_US_MAX {
+                return;
+            }
+            group.raft.give_up_archive();
+        }
+        (self.wipes.compacted, self.wipes.archived_us) = (erased, None);
     }
 }

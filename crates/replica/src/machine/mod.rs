@@ -42,7 +42,7 @@ use session::{Admission, Sessions};
 use trine_cache as cache;
 use trine_lock as lock;
 use trine_primitives::bugs::{self, Bug};
-use trine_primitives::ids::{At, Index};
+use trine_primitives::ids::{At, Index, Term};
 use trine_primitives::ledger::{Payer, Usage};
 use trine_primitives::level;
 use trine_primitives::record::{self, BadRecord, Change, prefix};
@@ -169,22 +169,14 @@ impl Machine {
     /// Applies the next entry, with its command as [`Command::read`] found it.
     pub fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
         assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
-        let SnapshotMeta { log_ms: last_log_ms, elapsed_ms: last_elapsed_ms, .. } = self.applied;
+        let last = (self.applied.term, self.applied.log_ms, self.applied.elapsed_ms);
         let at = self.advance_to(entry);
         let entry_level = command.map_or(level::FIRST, Command::level);
-        self.memory.begin_entry(at.index, entry_level >= level::PACKED_CELLS);
-        if command.is_some_and(Command::is_barrier_after_stop) {
-            self.queue.begin_after_upgrade(at);
-        }
-        self.note_level(command);
+        self.begin_entry(at, command, entry_level);
         let level =
             if bugs::has(Bug::OldEntriesUnderNewRules) { self.level().max(level::LOWEST_SERVED) } else { self.level() };
-        self.memory.set_keeps_grants(level >= level::KEPT_LIFETIMES);
         self.set_rules(level, entry_level);
-        if last_elapsed_ms > 0 {
-            let passed_ms = entry.elapsed_ms.saturating_sub(last_elapsed_ms);
-            self.queue.note_outage(last_log_ms, passed_ms.saturating_sub(entry.log_ms.saturating_sub(last_log_ms)));
-        }
+        self.note_outage(last, entry);
         self.expire(at, level);
         let Some(command) = command else { return Outcome::Nothing };
         let awaits_gap = matches!(command, Command::OnceBeforeGap(..));
@@ -270,7 +262,25 @@ impl Machine {
         let rules = queue::Rules::at(level);
         let names_tasks = entry_level >= level::QUEUE_RULES_V7;
         self.queue.set_rules(if names_tasks { rules } else { rules.without_named_tasks() });
+        self.memory.set_keeps_grants(level >= level::KEPT_LIFETIMES);
         self.memory.set_locks_are_declared(level >= level::DECLARED_LOCKS);
+    }
+
+    fn begin_entry(&mut self, at: At, command: Option<&Command>, entry_level: u32) {
+        self.memory.begin_entry(at.index, entry_level >= level::PACKED_CELLS);
+        if command.is_some_and(Command::is_barrier_after_stop) {
+            self.queue.begin_after_upgrade(at);
+        }
+        self.note_level(command);
+    }
+
+    /// Tells the queues by how much elapsed time gains on log time between two entries.
+    fn note_outage(&mut self, (term, log_ms, elapsed_ms): (Term, u64, u64), next: &Entry) {
+        if elapsed_ms > 0 {
+            let passed_ms = next.elapsed_ms.saturating_sub(elapsed_ms);
+            let gained_ms = passed_ms.saturating_sub(next.log_ms.saturating_sub(log_ms));
+            self.queue.note_outage(log_ms, gained_ms, next.term != term);
+        }
     }
 
     /// Keeps the feature level that a command announces.

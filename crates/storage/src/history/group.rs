@@ -271,6 +271,7 @@ impl GroupHistory {
 
     /// Deletes the segments that have only jobs of an erasure, and marks those that have others too.
     fn erase(&mut self, erasure: &Erasure) {
+        let mut is_waiting = self.has_erased_jobs();
         let following = self.queues.range(Arc::<str>::from(erasure.queue.as_str())..).map(|(queue, _)| queue);
         let named = following.take_while(|queue| queue.starts_with(&erasure.queue));
         for queue in Vec::from_iter(named.filter(|queue| erasure.covers(queue)).cloned()) {
@@ -280,10 +281,12 @@ impl GroupHistory {
             newest.has_erased = true;
             let older = Vec::from_iter(reached.map(|(first_id, _)| *first_id).take_while(|id| *id >= erasure.first));
             older.into_iter().for_each(|first_id| drop(self.remove(&queue, first_id)));
-            self.waiting_erasures += 1;
             let before = erasure.index.saturating_sub(1);
             self.coverage.erasing_after = Some(self.coverage.erasing_after.unwrap_or(before).min(before));
+            is_waiting = true;
         }
+        // Those that touch no file count too, because they push the others out of the group's state.
+        self.waiting_erasures += usize::from(is_waiting);
     }
 
     /// Whether a file may still have the bytes of an erased job.

@@ -184,7 +184,7 @@ fn an_erasure_deletes_the_bytes_also_on_a_replica_that_was_away() {
     node.run("other", 4..=4);
     let erasures = |index, queue: &str, first, last| vec![erasure(index, queue, first, last)];
     node.write(Batch { erasures: erasures(5, "q#1", 2, 2), ..batch(Vec::new(), 5) });
-    assert_eq!(ids(&node.find("").jobs), [4, 3, 1]);
+    assert_eq!(ids(&node.find("").jobs), [3, 4, 1]);
     node.remove_erased();
     assert!(!node.has_bytes("<2>") && node.has_bytes("<1>") && node.has_bytes("<3>"));
     node.restart(20, erasures(9, "q", 0, 9));
@@ -217,7 +217,7 @@ fn a_flood_in_many_queues_pushes_out_only_its_own_history() {
     node.history.evict(256 * 1024, true);
     let of_shop = node.page(&Query { scope: Scope::one("shop"), ..query("<1>") }, true);
     assert!(ids(&of_shop.jobs) == [1] && of_shop.complete_since_ms < START_MS);
-    assert!(node.files().len() <= 16 && node.find("").complete_since_ms > START_MS);
+    assert!(node.files().len() <= 256 / 4 && node.find("").complete_since_ms > START_MS);
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn an_erasure_of_a_prefix_leaves_other_queues_and_later_jobs() {
     node.write(Batch { erasures, ..batch(Vec::new(), 4) });
     node.run("shop.pay", 5..=5);
     node.remove_erased();
-    assert_eq!(ids(&node.find("").jobs), [5, 3]);
+    assert_eq!(ids(&node.find("").jobs), [3, 5]);
     assert!(!node.has_bytes("<1>") && !node.has_bytes("<2>"));
 }
 

@@ -333,7 +333,7 @@ fn writes(request: &Request) -> bool {
         AnsweredBy::Log => needs != [Need::Session],
         AnsweredBy::Cache => command.repeat() == Repeat::Never,
         _ => {
-            matches!(command, Command::CallJob | Command::MapJobs)
+            matches!(command, Command::CallJob | Command::MapJobs | Command::EraseJobs | Command::RerunJob)
                 || needs.contains(&Need::Somewhere(Action::ClusterChange))
         }
     };

@@ -1,7 +1,5 @@
 //! Counts and logs what the history drops before its time.
 
-use std::collections::BTreeMap;
-
 use trine_runtime::clock;
 use trine_storage::history::{Cause, Loss};
 use trine_telemetry::metrics;
@@ -13,7 +11,8 @@ const LOG_EVERY_US: u64 = 600_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    quiet_until_us: BTreeMap<Cause, u64>,
+    /// By cause.
+    quiet_until_us: [u64; 4],
 }
 
 impl Losses {
@@ -26,7 +25,7 @@ impl Losses {
             Cause::Damage => &node.history_dropped_damage,
         };
         counter.increment(bytes);
-        let quiet_until_us = self.quiet_until_us.entry(cause).or_default();
+        let quiet_until_us = &mut self.quiet_until_us[cause as usize];
         if clock::mono_us() >= *quiet_until_us {
             *quiet_until_us = clock::mono_us() + LOG_EVERY_US;
             tracing::warn!(target: LOG_TARGET, "this node has lost a part of the history of jobs, and no job: {what}");

@@ -53,7 +53,7 @@ impl RerunArgs {
             None => !client.json && prompt::can_ask() && prompt::confirm(&format!("Run {jobs} again?")).await,
         };
         if !is_confirmed {
-            return Err(Failure::refused(format!("nothing was sent: to run {jobs} again, add --confirm {count}")));
+            return Err(Failure::usage(format!("nothing was sent: to run {jobs} again, add --confirm {count}")));
         }
         let sent = operations::rerun_all(&connected, &plan).await?;
         let mut sentence = format!("sent {} again", counted(sent, "job", "jobs"));

@@ -46,7 +46,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("time", &[]),
             ("request", &["rules"]),
             ("store", &["answer", "history", "request", "rules", "time"]),
-            ("jobs", &["request", "store"]),
+            ("jobs", &["history", "request", "store"]),
             ("legacy", &["request", "rules", "store", "time"]),
             ("monitor", &["history", "store", "time"]),
             ("scheduling", &["jobs", "legacy", "store"]),

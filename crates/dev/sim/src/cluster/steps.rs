@@ -126,6 +126,7 @@ impl Cluster {
 
     /// Gives a replica as many of the inputs as it takes in one step, then checks it and performs its effects.
     fn step(&mut self, node_index: NodeIndex, group: GroupId, inputs: &mut dyn Iterator<Item = (Now, Input)>) -> Check {
+        let is_in_slow_phase = self.world.now_us() % 1_000_000 < 300_000;
         let Some(replica) = self.world.nodes[node_index].replicas.get_mut(&group) else {
             inputs.for_each(drop);
             return Ok(());
@@ -135,6 +136,9 @@ impl Cluster {
         // Only some nodes record, so the comparison of replicas shows that recording changes no state.
         if node_index % 2 == 0 {
             drop(replica.take_history());
+            // A learner takes a moment to copy the history.
+            let is_learner = replica.raft().is_some_and(|raft| raft.membership().learners.contains(&raft.replica()));
+            replica.note_history_copy(Some(is_learner && is_in_slow_phase));
         }
         let step = ReplicaStep { node_index, group, before, after: Summary::of(replica) };
 

@@ -18,12 +18,11 @@ use super::{calls, source, target};
 use crate::lifecycle::Engine;
 use crate::request::transfer::{
     Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, PageDetails, Piece, PieceKind,
-    PublishNumber, Query, Standing, SubscriptionPage,
+    PublishNumber, Query, Standing, SubscriptionPage, Whereabouts,
 };
 use crate::store::transit::InTransit;
 use crate::store::{Store, StoredState};
 use crate::time::{Clock, Deadline, Instants};
-use crate::transfers::Whereabouts;
 
 /// The calls that one entry cancels.
 const CANCELS_MAX: usize = 2_048;

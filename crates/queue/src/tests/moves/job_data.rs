@@ -421,3 +421,22 @@ fn at_the_quota_a_job_that_has_begun_goes_on_and_the_streams_of_ended_jobs_are_d
     assert_eq!(group.emit(second, "", "a"), Ok(1));
     assert_eq!(group.page("q", first.id, 0).missed, 200);
 }
+
+#[test]
+fn an_erased_deduplication_id_still_counts_and_may_equal_one_that_a_sender_has_chosen() {
+    use trine_protocol::operations::answer;
+    use trine_protocol::queue::{Enqueue, EnqueueOptions, Submit};
+
+    let (mut group, _) = running();
+    let hash = format!("{}{:032x}", crate::history::HASH_PREFIX, xxhash_rust::xxh3::xxh3_128(b"abc"));
+    let is_duplicate = |group: &mut Group, id: &str| {
+        let options = EnqueueOptions { dedup_id: id.into(), ..Default::default() };
+        let send = Enqueue { queue: "q".into(), options: Some(options.into()), ..Default::default() };
+        answer::<Submit>(group.call(Submit::new(send)).unwrap()).unwrap().duplicate
+    };
+    assert!(["abc", &hash, "other"].iter().all(|id| !is_duplicate(&mut group, id)));
+    group.call(EraseHistory::queue("q", 0)).unwrap();
+    assert!(["abc", "other"].iter().all(|id| is_duplicate(&mut group, id)));
+    group.state_at(86_400_000, 0);
+    assert!(!is_duplicate(&mut group, "abc"));
+}
