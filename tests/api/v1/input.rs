@@ -56,6 +56,7 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
             "finished",
             "traffic",
             "timeline",
+            "retentions",
         ]
         .iter()
         .any(|verb| path.ends_with(verb));

@@ -133,13 +133,13 @@ impl Cluster {
         };
         let before = Summary::of(replica);
         let effects = replica.handle_all(inputs);
-        // Only some nodes record, so the comparison of replicas shows that recording changes no state.
-        if node_index % 2 == 0 {
+        // Only some nodes record, so the comparison of replicas shows that recording changes no state. A learner has to,
+        // because its leader may wait for it to copy the history, which takes a moment.
+        let is_learner = replica.raft().is_some_and(|raft| raft.membership().learners.contains(&raft.replica()));
+        if node_index % 2 == 0 || is_learner {
             drop(replica.take_history());
-            // A learner takes a moment to copy the history.
-            let is_learner = replica.raft().is_some_and(|raft| raft.membership().learners.contains(&raft.replica()));
-            replica.note_history_copy(Some(is_learner && is_in_slow_phase));
         }
+        replica.note_history_copy(Some(is_learner && is_in_slow_phase));
         let step = ReplicaStep { node_index, group, before, after: Summary::of(replica) };
 
         if let Some(leader) = self.checkers.stepped(&self.world, &step, &effects)? {
