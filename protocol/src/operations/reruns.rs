@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Call, ask};
 use crate::error::{Error, ErrorCode};
+use crate::placement::partition;
 use crate::queue::{JobFilter, JobPlace, JobRerun, RerunJob, SearchJobs};
 
 /// The jobs that one search may run again. Each costs two lookups in the history.
@@ -21,6 +22,15 @@ pub struct RerunPlan {
     pub refused: u64,
     /// Why the first of those cannot.
     pub first_refusal: String,
+}
+
+impl RerunPlan {
+    fn refuse(&mut self, why: String) {
+        self.refused += 1;
+        if self.first_refusal.is_empty() {
+            self.first_refusal = why;
+        }
+    }
 }
 
 /// Sends a finished job once more.
@@ -49,17 +59,20 @@ pub async fn plan_reruns(
     let mut plan = RerunPlan::default();
     // A job that has moved has a record in each queue, and runs only once.
     let mut origins = BTreeSet::new();
-    for job in find_all(node, filter, has_time).await? {
+    // Only one job with a unique key can wait, and that must not be a stale one. The newest comes first.
+    let mut unique_keys = BTreeSet::new();
+    for (job, unique) in find_all(node, filter, has_time).await? {
+        let whole = partition(&job.queue).map_or(job.queue.as_str(), |(whole, _)| whole).to_owned();
         check_time(has_time)?;
         match ask(node, RerunJob::new(job.clone())).await {
             Ok(checked) if !origins.insert((checked.origin.queue.clone(), checked.origin.id)) => {}
             Ok(checked) if checked.given_up => plan.given_up += 1,
+            Ok(_) if !unique.is_empty() && !unique_keys.insert((whole, unique.clone())) => {
+                plan.refuse(format!("job {} of '{}' has the unique key of a newer one", job.id, job.queue));
+            }
             Ok(_) => plan.jobs.push(job),
             Err(error) if matches!(error.code, ErrorCode::InvalidArgument | ErrorCode::NoSuchJob) => {
-                plan.refused += 1;
-                if plan.first_refusal.is_empty() {
-                    plan.first_refusal = error.message;
-                }
+                plan.refuse(error.message);
             }
             Err(error) => return Err(error),
         }
@@ -89,16 +102,20 @@ pub async fn rerun_all(node: &dyn Call, plan: &RerunPlan) -> Result<u64, Error> 
     Ok(sent)
 }
 
+/// The matches, newest first, each with the unique key that it would be sent with.
 async fn find_all(
     node: &dyn Call,
     filter: JobFilter,
     has_time: &(dyn Fn() -> bool + Sync),
-) -> Result<Vec<JobPlace>, Error> {
+) -> Result<Vec<(JobPlace, String)>, Error> {
     let mut search = SearchJobs::new(filter, 0);
     let mut jobs = Vec::new();
     loop {
         let page = ask(node, search.clone()).await?;
-        jobs.extend(page.jobs.into_iter().map(|job| JobPlace { queue: job.queue, id: job.id }));
+        for job in page.jobs {
+            let unique = if job.schedule.is_empty() { job.unique } else { String::new() };
+            jobs.push((JobPlace { queue: job.queue, id: job.id }, unique));
+        }
         if jobs.len() > RERUNS_MAX {
             let why = format!("more than {RERUNS_MAX} jobs match: narrow the search, as by the time of the send");
             return Err(Error::new(ErrorCode::TooLarge, why));

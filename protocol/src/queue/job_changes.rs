@@ -123,6 +123,7 @@ specs! {
         routing: Node,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
+        level: if id.is_none() && queue.ends_with('*') { 7 } else { 6 },
     }
     // Whoever may only send must not be able to repeat the jobs of others.
     RerunJob { queue, id, dedup_id } {

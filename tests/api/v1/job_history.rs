@@ -189,6 +189,8 @@ fn a_prefix_is_erased_with_its_results_and_has_a_retention() {
     };
     // The last two share their placement key, and so the form of their results' keys.
     let [pay, tagged, other] = ["shop.pay", "shop.{a}", "blog.{a}"].map(done);
+    api.refused("job/erase-all", json!({ "queue": "*" }), "InvalidArgument");
+    api.refused("job/search", json!({ "queue": "shop.*" }), "InvalidArgument");
     let erased = api.ok("job/erase-all", json!({ "queue": "shop.*" }));
     assert_eq!(erased, json!({ "jobs": [], "queues": ["shop.pay", "shop.{a}"], "records": 2, "results": 2 }));
     assert_eq!(each(&search(&api, json!({})), "/queue"), json!(["blog.{a}"]));
@@ -282,4 +284,15 @@ fn a_dead_job_runs_again_in_its_own_queue_and_only_once_for_a_search() {
     api.refused("job/rerun", copy, "InvalidArgument");
     assert_eq!(api.ok("job/rerun-all", json!({ "confirm": 1 }))["sent"], 1);
     assert_eq!(api.ok("queue/count", json!({ "queue": "pay" }))["messages"], 1);
+}
+
+#[test]
+fn of_the_jobs_with_one_unique_key_only_the_newest_runs_again() {
+    let api = Api::start(1);
+    for argument in ["stale", "fresh"] {
+        api.send("sync", &task(argument), json!({ "unique": { "key": "customer:17" } }));
+        api.ok("queue/ack", take(&api, "sync"));
+    }
+    assert_eq!(api.ok("job/rerun-all", json!({ "confirm": 1 }))["refused"], 1);
+    assert_eq!(each(&search(&api, json!({ "state": "waiting" })), "/arguments"), json!(["\"fresh\""]));
 }

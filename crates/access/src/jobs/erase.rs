@@ -58,6 +58,11 @@ impl Finder<'_> {
     pub(super) async fn erase(&self, EraseJobs { queue, id, after, .. }: EraseJobs) -> Result<JobsErased, Error> {
         match id {
             Some(id) => self.erase_one(JobPlace { queue, id }).await,
+            // A script gets this from an empty variable before its `*`.
+            None if queue == "*" => Err(Error::new(
+                ErrorCode::InvalidArgument,
+                "'*' would erase all queues: name one, or a prefix such as 'shop.*'",
+            )),
             None => self.erase_all(&queue, Cursor::read(&after)?).await,
         }
     }

@@ -118,6 +118,11 @@ impl Finder<'_> {
         if cursor.before.is_some() || cursor.in_queues.is_some() {
             found.next = cursor.text();
         }
+        // Erasures and retentions take a prefix, so nobody may read this answer as saying that nothing is under one.
+        if query.filter.queue.ends_with('*') && after.is_empty() && found.jobs.is_empty() && found.next.is_empty() {
+            let why = "a search takes no prefix: name one queue, or leave the name out to search all";
+            return Err(Error::new(ErrorCode::InvalidArgument, why));
+        }
         Ok(found)
     }
 

@@ -62,7 +62,7 @@ pub(in crate::commands) struct SearchArgs {
     text: Option<String>,
     #[command(flatten)]
     criteria: Criteria,
-    /// Most jobs to show.
+    /// Most jobs to show, up to 100.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_FOUND_MAX)))]
     count: u32,
     /// Go on where an earlier search has stopped.
