@@ -62,6 +62,8 @@ const QUIET: &[(&str, &str)] = &[
     ("Open to other machines", "the nodes listen on loopback"),
     ("Log lines dropped", "the logs of the run go to files"),
     ("Unusable files", "no file changes"),
+    ("History dropped", "the history of the run is small"),
+    ("Erasures waiting", "the run erases nothing"),
     ("Clock jumps", "nobody sets that clock or pauses the machine"),
 ];
 
