@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::task::TaskTracker;
 
 use crate::cluster::{KeepAlive, NodeStatus, OpenSession, Status};
 use crate::command::{Request, RequestHeader, Response};
@@ -59,6 +60,8 @@ pub(super) struct Shared {
     pub(super) config: ClientConfig,
     pub(super) tls: Option<Tls>,
     pub(super) routes: Routes,
+    /// The cancels of waits for locks that are under way.
+    pub(super) cancelled_waits: TaskTracker,
     pub(super) sessions: Sessions,
     pub(super) order: Order,
     pub(super) handovers: Handovers,
@@ -97,6 +100,7 @@ impl Shared {
             config,
             tls,
             routes,
+            cancelled_waits: TaskTracker::new(),
             sessions: Sessions::default(),
             order: Order::default(),
             handovers: Handovers::default(),

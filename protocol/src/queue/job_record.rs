@@ -68,11 +68,11 @@ pub struct JobFilter {
     pub tenant: String,
 }
 
-/// Leaves out the last fields while they have their defaults.
+/// Leaves out the last fields while all of them have their defaults.
 impl Serialize for JobFilter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let later = self.later_fields();
-        let mut fields = serializer.serialize_tuple(9 + later)?;
+        let is_whole = self.needs_level_7();
+        let mut fields = serializer.serialize_tuple(if is_whole { 13 } else { 9 })?;
         fields.serialize_element(&self.queue)?;
         fields.serialize_element(&self.ids)?;
         for text in [&self.unique, &self.task, &self.state, &self.text, &self.schedule] {
@@ -80,13 +80,10 @@ impl Serialize for JobFilter {
         }
         fields.serialize_element(&self.since_ms)?;
         fields.serialize_element(&self.until_ms)?;
-        if later > 0 {
+        if is_whole {
             fields.serialize_element(&self.lineage)?;
-        }
-        for time in [&self.ended_since_ms, &self.ended_until_ms].into_iter().take(later.saturating_sub(1)) {
-            fields.serialize_element(time)?;
-        }
-        if later > 3 {
+            fields.serialize_element(&self.ended_since_ms)?;
+            fields.serialize_element(&self.ended_until_ms)?;
             fields.serialize_element(&self.tenant)?;
         }
         fields.end()
@@ -307,11 +304,8 @@ impl JobFilter {
         ended_ms >= self.ended_since_ms && (self.ended_until_ms == 0 || (1..self.ended_until_ms).contains(&ended_ms))
     }
 
-    /// How many of the fields of feature level 7 it takes to send the last one that is set.
-    fn later_fields(&self) -> usize {
-        let are_set =
-            [self.lineage.is_some(), self.ended_since_ms != 0, self.ended_until_ms != 0, !self.tenant.is_empty()];
-        are_set.iter().rposition(|is_set| *is_set).map_or(0, |last| last + 1)
+    fn needs_level_7(&self) -> bool {
+        self.lineage.is_some() || self.ended_since_ms != 0 || self.ended_until_ms != 0 || !self.tenant.is_empty()
     }
 
     /// The permission that the search needs on each queue. A text or a task tells what is in a body.
@@ -364,7 +358,7 @@ specs! {
         routing: Node,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
-        level: if filter.later_fields() > 0 { 7 } else { 1 },
+        level: if filter.needs_level_7() { 7 } else { 1 },
     }
     ShowJobRecord { queue, id } {
         check: [name("queue", queue)],

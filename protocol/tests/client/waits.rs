@@ -42,6 +42,20 @@ async fn a_candidate_whose_session_has_expired_joins_the_line_again() {
 }
 
 #[tokio::test]
+async fn a_dropped_wait_whose_cancel_has_not_arrived_is_no_deadlock() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let dropped = tokio::spawn(client.lock("seat").acquire());
+    let _unanswered = server.next().await;
+    dropped.abort();
+    let _cancel = next_of(&mut server, Command::Cancel).await;
+    let waiting = tokio::spawn(client.lock("seat").acquire());
+    next_of(&mut server, Command::Acquire).await.fail(ErrorCode::Deadlock);
+    next_of(&mut server, Command::Acquire).await.answer(Response::Acquire(granted(9, 60_000)));
+    assert_eq!(waiting.await.unwrap().unwrap().token(), 9);
+}
+
+#[tokio::test]
 async fn a_deadlock_without_an_outage_ends_the_wait() {
     let mut server = Server::start(Manner::default()).await;
     let client = Client::connect(config(&[&server])).await.unwrap();

@@ -64,7 +64,7 @@ describe("a client", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
     const startCells = internal("starts").newStartCells(1);
     const config = { worker: 1, queue, concurrency: 1, consumer: queue, visibility: 3_600_000, attempts: new Map(), startCells };
     const events = [];
-    const intake = new Intake(nodes, config, (event) => events.push(event));
+    const intake = new Intake(nodes, nodes, config, (event) => events.push(event));
     const next = (type) => until(() => events.find((event) => event.type === type));
     intake.mayTake = true;
     intake.pump();

@@ -37,6 +37,8 @@ const GRACE: Duration = Duration::from_secs(1);
 const FAR: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
 const CANCEL_FOR: Duration = Duration::from_secs(20);
+/// The pause between two attempts of that, and between two acquires meanwhile.
+const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between two acquires while a grant that the client has never heard of is in the way.
 const UNHEARD_GRANT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -64,7 +66,12 @@ impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         let Some(sequenced) = self.sequenced.take() else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(boxed(take_back(self.shared.clone(), self.group, self.cancel.clone(), sequenced)));
+            let cancelling = take_back(self.shared.clone(), self.group, self.cancel.clone(), sequenced);
+            let under_way = self.shared.cancelled_waits.token();
+            runtime.spawn(boxed(async move {
+                cancelling.await;
+                drop(under_way);
+            }));
         }
     }
 }
@@ -93,7 +100,7 @@ async fn take_back(shared: Arc<Shared>, group: u32, mut cancel: Cancel, sequence
             Err(failure) if is_of_endpoint(&failure) => shared.routes.forget(Some(group), &endpoint),
             Err(_) => {}
         }
-        sleep(Duration::from_millis(100)).await;
+        sleep(CANCEL_PAUSE).await;
     }
 }
 
@@ -121,6 +128,7 @@ impl Call<'_> {
             let target = self.target();
             self.shared.refresh_leaders(self.group);
             let sent = LeaseTime::now();
+            let may_meet_cancelled_wait = !self.shared.cancelled_waits.is_empty();
             let failure = match self.slice(&target, slice, acquire, &mut back).await {
                 Ok(response) => {
                     let session = forget(&mut back).map(|sequenced| sequenced.session().clone());
@@ -166,10 +174,14 @@ impl Call<'_> {
                     Verdict::AgainInNewSession
                 }
                 // A release by name could end the grant of another process with this name, so the lease has to run out.
-                Failure::Node(error) if error.code == ErrorCode::Deadlock && !unheard_grant_left.is_zero() => {
+                // A wait that this client has dropped is in the way too, until its cancel has arrived.
+                Failure::Node(Error { code: ErrorCode::Deadlock, .. })
+                    if may_meet_cancelled_wait || !unheard_grant_left.is_zero() =>
+                {
                     forget(&mut back);
-                    unheard_grant_left = unheard_grant_left.saturating_sub(UNHEARD_GRANT_PAUSE);
-                    sleep_until(self.until.min(clock::now() + UNHEARD_GRANT_PAUSE)).await;
+                    let pause = if may_meet_cancelled_wait { CANCEL_PAUSE } else { UNHEARD_GRANT_PAUSE };
+                    unheard_grant_left = unheard_grant_left.saturating_sub(pause);
+                    sleep_until(self.until.min(clock::now() + pause)).await;
                     if clock::now() >= self.until {
                         return Err(timed_out());
                     }
