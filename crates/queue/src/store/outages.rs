@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::Store;
 use super::side_table::Row;
 
-/// A shorter outage is forgotten when the next term begins.
+/// A shorter outage is not remembered.
 const OUTAGE_MS_MIN: u64 = 1_000;
+/// An older empty row belongs to no later gain.
+const MARK_MS_MAX: u64 = 30_000;
 /// One more evicts the oldest.
 const OUTAGES_MAX: usize = 256;
 
@@ -19,27 +21,30 @@ impl Row for Outage {
 }
 
 impl Store {
-    /// Notes that elapsed time has gained so much on log time since the entry with this log time.
+    /// Notes that elapsed time has gained so much on log time since the entry with this log time. `awaits_gap` says that
+    /// the leader has yet to learn how long all nodes were down.
     #[inline]
-    pub(crate) fn note_outage(&mut self, log_ms: u64, gained_ms: u64, begins_term: bool) {
-        if (begins_term || gained_ms >= OUTAGE_MS_MIN) && self.rules.remembers_outages {
-            self.add_outage(log_ms, gained_ms, begins_term);
+    pub(crate) fn note_outage(&mut self, log_ms: u64, gained_ms: u64, awaits_gap: bool) {
+        let gained_ms = if gained_ms >= OUTAGE_MS_MIN { gained_ms } else { 0 };
+        if (awaits_gap || gained_ms > 0) && self.rules.remembers_outages {
+            self.add_outage(log_ms, gained_ms);
         }
     }
 
-    /// After an outage of all nodes, a leader learns its length only once it trusts its wall clock. So each term begins
-    /// with a row, to which its later gains belong.
+    /// A leader learns the length of an outage of all nodes only once it trusts its wall clock. The first command before
+    /// that leaves an empty row, which marks where the outage was.
     #[cold]
-    fn add_outage(&mut self, log_ms: u64, gained_ms: u64, begins_term: bool) {
+    fn add_outage(&mut self, mut log_ms: u64, gained_ms: u64) {
         let newest = self.outages.range(..).next_back().map(|(log_ms, outage)| (*log_ms, *outage));
-        let log_ms = match newest {
-            Some((term_ms, _)) if !begins_term => term_ms,
-            Some((term_ms, Outage(ms))) if ms < OUTAGE_MS_MIN => {
-                self.outages.remove(&term_ms);
-                log_ms
+        if let Some((marked_ms, Outage(0))) = newest {
+            if log_ms > marked_ms + MARK_MS_MAX {
+                self.outages.remove(&marked_ms);
+            } else if gained_ms == 0 {
+                return;
+            } else {
+                log_ms = marked_ms;
             }
-            _ => log_ms,
-        };
+        }
         let earlier_ms = self.outages.get(&log_ms).map_or(0, |Outage(ms)| *ms);
         self.outages.insert(log_ms, Outage(earlier_ms.saturating_add(gained_ms)));
         let oldest = self.outages.iter().next().map(|(log_ms, _)| *log_ms);

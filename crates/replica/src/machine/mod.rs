@@ -42,7 +42,7 @@ use session::{Admission, Sessions};
 use trine_cache as cache;
 use trine_lock as lock;
 use trine_primitives::bugs::{self, Bug};
-use trine_primitives::ids::{At, Index, Term};
+use trine_primitives::ids::{At, Index};
 use trine_primitives::ledger::{Payer, Usage};
 use trine_primitives::level;
 use trine_primitives::record::{self, BadRecord, Change, prefix};
@@ -169,14 +169,14 @@ impl Machine {
     /// Applies the next entry, with its command as [`Command::read`] found it.
     pub fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
         assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
-        let last = (self.applied.term, self.applied.log_ms, self.applied.elapsed_ms);
+        let last = (self.applied.log_ms, self.applied.elapsed_ms);
         let at = self.advance_to(entry);
         let entry_level = command.map_or(level::FIRST, Command::level);
         self.begin_entry(at, command, entry_level);
         let level =
             if bugs::has(Bug::OldEntriesUnderNewRules) { self.level().max(level::LOWEST_SERVED) } else { self.level() };
         self.set_rules(level, entry_level);
-        self.note_outage(last, entry);
+        self.note_outage(last, entry, command);
         self.expire(at, level);
         let Some(command) = command else { return Outcome::Nothing };
         let awaits_gap = matches!(command, Command::OnceBeforeGap(..));
@@ -275,11 +275,11 @@ impl Machine {
     }
 
     /// Tells the queues by how much elapsed time gains on log time between two entries.
-    fn note_outage(&mut self, (term, log_ms, elapsed_ms): (Term, u64, u64), next: &Entry) {
+    fn note_outage(&mut self, (log_ms, elapsed_ms): (u64, u64), next: &Entry, command: Option<&Command>) {
         if elapsed_ms > 0 {
             let passed_ms = next.elapsed_ms.saturating_sub(elapsed_ms);
             let gained_ms = passed_ms.saturating_sub(next.log_ms.saturating_sub(log_ms));
-            self.queue.note_outage(log_ms, gained_ms, next.term != term);
+            self.queue.note_outage(log_ms, gained_ms, matches!(command, Some(Command::OnceBeforeGap(..))));
         }
     }
 
