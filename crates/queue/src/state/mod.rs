@@ -65,8 +65,8 @@ impl State {
 
     /// Notes by how much elapsed time has gained on log time since the entry before, which had this log time.
     #[inline]
-    pub fn note_outage(&mut self, log_ms: u64, gained_ms: u64, awaits_gap: bool) {
-        self.engine.store.note_outage(log_ms, gained_ms, awaits_gap);
+    pub fn note_outage(&mut self, log_ms: u64, gained_ms: u64, term: u64, is_command: bool) {
+        self.engine.store.note_outage(log_ms, gained_ms, term, is_command);
     }
 
     /// Handles what is due at the times of an entry, and returns the number of deliveries that timed out.

@@ -279,7 +279,11 @@ impl Machine {
         if elapsed_ms > 0 {
             let passed_ms = next.elapsed_ms.saturating_sub(elapsed_ms);
             let gained_ms = passed_ms.saturating_sub(next.log_ms.saturating_sub(log_ms));
-            self.queue.note_outage(log_ms, gained_ms, matches!(command, Some(Command::OnceBeforeGap(..))));
+            let is_of_queue = matches!(
+                command,
+                Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) if matches!(once.operation, Operation::Queue(_))
+            );
+            self.queue.note_outage(log_ms.min(next.log_ms.saturating_sub(1)), gained_ms, next.term, is_of_queue);
         }
     }
 
