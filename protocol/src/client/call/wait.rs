@@ -127,8 +127,8 @@ impl Call<'_> {
         loop {
             let target = self.target();
             self.shared.refresh_leaders(self.group);
-            let sent = LeaseTime::now();
-            let may_meet_cancelled_wait = !self.shared.cancelled_waits.is_empty();
+            let (sent, is_cancelling) = (LeaseTime::now(), !self.shared.cancelled_waits.is_empty());
+            let may_block_itself = is_cancelling || !unheard_grant_left.is_zero();
             let failure = match self.slice(&target, slice, acquire, &mut back).await {
                 Ok(response) => {
                     let session = forget(&mut back).map(|sequenced| sequenced.session().clone());
@@ -175,11 +175,9 @@ impl Call<'_> {
                 }
                 // A release by name could end the grant of another process with this name, so the lease has to run out.
                 // A wait that this client has dropped is in the way too, until its cancel has arrived.
-                Failure::Node(Error { code: ErrorCode::Deadlock, .. })
-                    if may_meet_cancelled_wait || !unheard_grant_left.is_zero() =>
-                {
+                Failure::Node(error) if error.code == ErrorCode::Deadlock && may_block_itself => {
                     forget(&mut back);
-                    let pause = if may_meet_cancelled_wait { CANCEL_PAUSE } else { UNHEARD_GRANT_PAUSE };
+                    let pause = if is_cancelling { CANCEL_PAUSE } else { UNHEARD_GRANT_PAUSE };
                     unheard_grant_left = unheard_grant_left.saturating_sub(pause);
                     sleep_until(self.until.min(clock::now() + pause)).await;
                     if clock::now() >= self.until {
